@@ -9,9 +9,7 @@ from unicodedata import normalize
 
 import msgspec
 
-from kvnode.pipeline.formats.documents import parse
-from kvnode.pipeline.formats.tree import Entry
-from kvnode.pipeline.source.collector import Collector, Record
+from kvnode.pipeline.source.parsing.settings import parse_alone
 
 _PROBLEMS_MAX = 5
 _MANY_MARKS = re.compile(r"((?:[^\w\0-\x7f]|[\uff9e\uff9f]){30})(?:[^\w\0-\x7f]|[\uff9e\uff9f])++")
@@ -33,21 +31,10 @@ def _folded(data: bytes) -> str:
     return text.replace("i\u0307", "i").replace("\u0131", "i")  # Turkish has two more i
 
 
-class _ProblemCollector(Collector):
-    def reject_duplicate(self, what: str, earlier: Record | Entry, later: Record | Entry) -> None:
-        self.reject(later.line, f"{what} is given twice, and programs may take either value")
-
-
 def problems(value: bytes, format: Literal["json", "yaml"]) -> list[str]:
     """Returns the first faults of a value. It uses the parsers of `kvnode validate`."""
-    out = _ProblemCollector(b"")
-    out.begin("value")
-    with out.parsing(value):
-        parse(value, format, out, any_tags=True)
-    messages = [
-        f"Line {problem.line}: {problem.reason}"
-        for problem in out.contents.problems[:_PROBLEMS_MAX]
-    ]
+    found = parse_alone(value, format, "value", syntax_only=True).invalid
+    messages = [f"Line {fault.line}: {fault.reason}" for fault in found[:_PROBLEMS_MAX]]
     if format == "json" and not messages:
         try:
             msgspec.json.decode(value, type=msgspec.Raw)  # that parser accepts NaN and Infinity

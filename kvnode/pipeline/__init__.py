@@ -7,8 +7,8 @@ It is an ordinary client of kvnode or etcd, and keeps no state. See docs/referen
 
 The data of an import flows through the first three folders:
 
-    source/      finds and reads what is to be published, and checks and sorts its records
-    formats/     parses each file, and turns it into keys; also encodes exports
+    source/      the stages that turn what is to be published into checked and sorted records
+    formats/     the reader and the writer of each file format
     planning/    compares the records with the store, runs the safeguards, and writes the changes
     reports/     describes a store without changing it: history, sizes and exports
 
@@ -48,8 +48,8 @@ from kvnode.pipeline.reports.history import (
     history,
     history_values,
 )
-from kvnode.pipeline.source.files import Files
 from kvnode.pipeline.source.kinds import Store, Validated, validate
+from kvnode.pipeline.source.options import Files
 
 __all__ = [
     "Change",

@@ -18,6 +18,7 @@ _ARGUMENTS = {
     "--at": "to=",
     "--documents": "Files(documents=)",
     "--empty-map": "Files(empty_map=)",
+    "--encoding": "Files(encoding=)",
     "--endpoints and the context": "the client's endpoints",
     "--exact": "exact=True",
     "--exclude": "exclude=",
@@ -42,12 +43,13 @@ _ARGUMENTS = {
     "--strip-newline": "strip_newline=True",
     "--timeline": "timeline=",
     "--until": "until=",
+    "--value-field": "Files(value_field=)",
 }
 _FLAG = re.compile(
     r"`[^`\n]*`|(?<![^\s(])(?P<flag>" + "|".join(_ARGUMENTS) + r")(?![\w-])"
     # A value is a number, a quoted text, a path, a variable or a format. Other words are prose.
     r"""(?: (?P<value>[0-9]{1,20}\b|'[^'\n]*'(?:"'"'[^'\n]*')*|/[\w./=+-]*|[A-Z_][A-Z0-9_]+\b"""
-    r"|(?:jsonl?|env|files|consul|etcdctl)\b))?"
+    r"|(?:jsonl?|env|files|consul|etcdctl|windows-1252|[Vv]alue)\b))?"
 )
 
 

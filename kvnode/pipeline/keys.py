@@ -6,6 +6,7 @@ import re
 from collections.abc import Container, Iterable, Sequence
 
 from kvnode.client.messages import Data, as_bytes
+from kvnode.client.recipes.nested_data import unescape_name
 from kvnode.pipeline.errors import OptionError, one_line
 from kvnode.pipeline.pattern_limits import with_time_limit
 
@@ -29,6 +30,14 @@ def key_below(prefix: bytes, name: bytes) -> bytes:
     if not prefix or name[:1] != b"/":
         return prefix + name
     return name if name.startswith(prefix) else prefix + name[1:]
+
+
+def key_names(key: bytes, prefix: bytes, exact: bool | None) -> tuple[str, ...]:
+    """Returns the path of a key below the prefix. `exact` says that its names are escaped."""
+    names = key.removeprefix(prefix).split(b"/")
+    return tuple(
+        (unescape_name(name) if exact else name).decode(errors="replace") for name in names
+    )
 
 
 def printable(data: bytes) -> str:

@@ -25,13 +25,13 @@ def _parse_max_deletes(text: str) -> str:
     return text
 
 
-def parse_documents(text: str | None) -> str | list[int] | None:
+def parse_documents(text: str | None) -> str | list[int | str] | None:
     """Parses the value of --documents. Errors: Fault."""
     if text is None or text == "all":
         return text
-    if not re.fullmatch(r"[0-9]{1,9}(,[0-9]{1,9})*", text):
-        raise Fault("--documents must be all, or numbers such as 1,3", EXIT_ARGS)
-    return [*map(int, text.split(","))]
+    if not re.fullmatch(r"\w[\w.+@-]{0,99}(,\w[\w.+@-]{0,99})*", text):
+        raise Fault("--documents must be all, or numbers and profiles such as 1,3", EXIT_ARGS)
+    return [int(item) if item.isdecimal() else item for item in text.split(",")]
 
 
 def single_argument(args: Args) -> str:
@@ -104,7 +104,7 @@ EXACT = switch("exact", "Values are JSON and names are escaped, so that the data
 FILE_FLAGS = (
     Flag(
         "format",
-        "jsonl, csv, yaml, json, toml, env, properties, files, consul or etcdctl"
+        "jsonl, csv, yaml, json, toml, ini, env, properties, files, consul or etcdctl"
         "  [by extension and content]",
         default=None,
         metavar="WORD",
@@ -114,6 +114,18 @@ FILE_FLAGS = (
         "Read CSV, JSONL and JSON arrays as tables, with keys such as '{region}/{sku}'",
         default=None,
         metavar="TEMPLATE",
+    ),
+    Flag(
+        "value-field",
+        "With --key-template, store only this field of each row  [the whole row as JSON]",
+        default=None,
+        metavar="NAME",
+    ),
+    Flag(
+        "encoding",
+        "The encoding of tables, INI, env and properties files, such as windows-1252  [UTF-8]",
+        default=None,
+        metavar="NAME",
     ),
     EXACT,
     LISTS,
@@ -127,7 +139,8 @@ FILE_FLAGS = (
     Flag("empty-map", "The value of an empty map  [{}]", default=None),
     Flag(
         "documents",
-        "The documents to read from a file that has several: all, or numbers such as 1,3",
+        "The documents to read from a file that has several: all, numbers such as 1,3, "
+        "or Spring's profiles such as docker",
         default=None,
         metavar="LIST",
         repeats=True,
@@ -140,7 +153,10 @@ FILE_FLAGS = (
         repeats=True,
     ),
     switch("strip-newline", "With --format files, drop the newline at the end of each file"),
-    switch("allow-encrypted", "Publish encrypted files and Git LFS pointers as they are"),
+    switch(
+        "allow-encrypted",
+        "Publish encrypted files, encrypted values and Git LFS pointers as they are",
+    ),
     switch("allow-links", "Follow links that lead out of the source"),
     switch("override", "Merge later files over earlier ones; null removes a key"),
     Flag("schema", "A JSON Schema that the whole source must match", default=None, metavar="FILE"),

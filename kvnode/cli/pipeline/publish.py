@@ -264,6 +264,8 @@ def _files(args: Args) -> Files:
         empty_map=args.empty_map,
         documents=parse_documents(args.documents),
         key_template=args.key_template,
+        value_field=args.value_field,
+        encoding=args.encoding,
         ignore=args.ignore.split(",") if args.ignore else (),
     )
 

@@ -1,101 +1,133 @@
 """Parses CSV as spreadsheets export it: RFC 4180, with one of several delimiters.
 
-The first row that is not empty is the *header*, which names the columns. Bytes that are not UTF-8
-are decoded as surrogates, so that the error can name the line of their row.
+The *header* is the row that names the columns. Above it there may be empty rows, and *titles*,
+which fill only their first cell.
 """
 
 from __future__ import annotations
 
 import csv
 import re
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from io import StringIO
-from itertools import chain
+from itertools import islice
+from math import inf
+from typing import NamedTuple
 
 from kvnode.base.limits import REQUEST_BYTES_CEILING
-from kvnode.pipeline.formats.key_template import describe_fields
-from kvnode.pipeline.formats.tree import DocumentError
+from kvnode.pipeline.formats.reading import FormatError
 
-NOT_UTF8 = 'not UTF-8 text: save the file as "CSV UTF-8", or convert it with iconv'
-_DELIMITERS = ",;\t|"
-_DELIMITER_LINE = re.compile(rb'"?sep=([\t !#-~])"?[,;\t]*(?=[\r\n])', re.IGNORECASE)  # Excel's
-_NOT_TEXT = re.compile("[\0\udc80-\udcff]")
+PADDING = (
+    " \t\r\n\xa0\xad\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a\u200b"
+    "\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u202f\u205f\u2060\u2066\u2067\u2068\u2069\u3000\ufeff"
+)
+"""The spaces and invisible marks that pasting leaves at the ends of a cell."""
+_DELIMITERS = "\t;|,"  # in a tie the comma is last, because names contain it most often
+_DELIMITER_LINE = re.compile(r'"?sep=([\t !#-~])"?[,;\t]*(?=[\r\n])', re.IGNORECASE)  # Excel's
+_TITLES_MAX = 100
 
 
-def find_delimiter(start: bytes, fields: Collection[str] = ()) -> tuple[str, bytes]:
-    """Returns a file's delimiter, and its `start` with an empty line in place of `sep=;`.
+class Header(NamedTuple):
+    """The header of a table, and how its rows are written. `line` is 0 if it has no rows."""
 
-    Without such a line, it chooses the delimiter with which the header has all `fields`, or else
-    the most columns. The data is no evidence, because it may have decimal commas.
+    line: int
+    names: list[str]
+    delimiter: str
+    is_spaced: bool = False
+    """Whether a space follows each delimiter."""
+
+
+def find_header(start: str, fields: Collection[str] = ()) -> Header:
+    """Finds the header in the start of a table. It should have `fields`, but may lack them.
+
+    Unless a line such as `sep=;` names the delimiter, it is the one with which the header has all
+    `fields`, or else the most columns. The data is no evidence, because it may have decimal commas.
     """
+    delimiters = _DELIMITERS
     if declared := _DELIMITER_LINE.match(start):
-        return declared[1].decode(), start[declared.end() :]
+        delimiters, start = declared[1], start[declared.end() :]
 
-    def rank(delimiter: str) -> tuple[bool, int]:
-        header = _first_row(delimiter, start)
-        return set(header).issuperset(fields), len(header)
+    def has_fields(cells: list[str]) -> bool:
+        return all(column_of(field, cells) is not None for field in fields)
 
-    return max(_DELIMITERS, key=rank), start
+    def candidate(delimiter: str) -> Header:
+        found = []
+        with suppress(FormatError):
+            for line, row in islice(
+                parse_rows(StringIO(start, newline=""), delimiter), _TITLES_MAX
+            ):
+                if not is_blank(row):
+                    found.append(Header(line, row, delimiter))
+                if not is_blank(row[1:]):
+                    found.insert(0, found.pop())  # a title may be the name of a field too
+                    break
+        usable = (header for header in found if has_fields(header.names))
+        return next(usable, found[0] if found else Header(0, [], delimiter))
+
+    def rank(header: Header) -> tuple[bool, int, int]:
+        # In `a;b, c`, the comma is a part of a name.
+        unspaced = sum(not name.startswith(" ") for name in header.names[1:])
+        return has_fields(header.names), unspaced, len(header.names)
+
+    headers = [*map(candidate, delimiters)]
+    # With a wrong delimiter, any row looks like a title. So one column can't follow a wider row.
+    last = min((header.line for header in headers if header.names[1:]), default=inf)
+    headers = [header for header in headers if header.names[1:] or header.line <= last]
+    line, cells, delimiter, _ = max(headers, key=rank)
+    others = [cell for cell in cells[1:] if cell]
+    is_spaced = bool(others) and all(cell.startswith(" ") for cell in others)
+    return Header(line, [*map(name_in, cells)], delimiter, is_spaced)
 
 
-def column_names(start: bytes) -> list[str]:
-    """Returns the names in the header at the start of a file, or none if they are not text."""
-    names = [name for name in _first_row(*find_delimiter(start)) if name]
-    return [] if any(map(_NOT_TEXT.search, names)) else names
+def column_of(field: str, cells: list[str]) -> int | None:
+    """Returns the column with this name, or else the only one that has it in another case."""
+    names, field = [*map(name_in, cells)], field.strip(PADDING)
+    if field in names:
+        return names.index(field)
+    similar = [column for column, name in enumerate(names) if name.casefold() == field.casefold()]
+    return similar[0] if len(similar) == 1 else None
 
 
-def parse_rows(blocks: Iterable[bytes], delimiter: str) -> Iterator[tuple[int, list[str]]]:
-    """Yields each row that is not empty, with its first line. A block consists of whole lines.
+def name_in(cell: str) -> str:
+    """Returns the name in a cell. After a space, the parser takes its quotes for text."""
+    name = cell.strip(PADDING)
+    return name[1:-1] if name[:1] == name[-1:] == '"' else name
 
-    Errors: DocumentError for wrong quotes, after which it is unknown where the next row starts.
+
+def is_blank(cells: list[str]) -> bool:
+    """Returns whether cells have nothing visible."""
+    return not "".join(cells).strip(PADDING)
+
+
+def parse_rows(
+    lines: Iterable[str], delimiter: str, is_spaced: bool = False, first_line: int = 1
+) -> Iterator[tuple[int, list[str]]]:
+    """Yields each row that is not empty from `first_line` on, with the line where it starts.
+
+    Errors: FormatError for wrong quotes, after which it is unknown where the next row starts.
     """
     # The default of 128 KiB is less than a value may have. The limit is global, so restoring it
     # could break another thread's import.
     csv.field_size_limit(max(csv.field_size_limit(), REQUEST_BYTES_CEILING))
-    texts = (StringIO(block.decode(errors="surrogateescape"), newline="") for block in blocks)
-    reader = csv.reader(chain.from_iterable(texts), delimiter=delimiter, strict=True)
-    line = 1
+    lines = islice(lines, first_line - 1, None)
+    reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=is_spaced, strict=True)
+    line = first_line
     try:
         for row in reader:
             if any(row):
                 yield line, row
-            line = reader.line_num + 1
+            line = reader.line_num + first_line
     except csv.Error as error:
-        raise DocumentError(
+        raise FormatError(
             line,
             f"not CSV: {error}; a field that starts with a quote must end with one, "
             'and a quote inside it is written ""',
         ) from None
 
 
-def check_header(header: list[str], line: int, fields: Iterable[str]) -> None:
-    """Raises DocumentError unless the names are unique, and include `fields`."""
-    counts = Counter(name for name in header if name)
-    if any(map(_NOT_TEXT.search, counts)):
-        raise DocumentError(line, NOT_UTF8)
-    for name in fields:
-        if name not in counts:
-            raise DocumentError(
-                line,
-                f"the key's field {{{name}}} is missing in the header, which must be the first "
-                f"row; {describe_fields(counts)}",
-            )
-    for name, count in counts.items():
-        if count > 1:
-            raise DocumentError(line, f"{count} columns have the name {name}; rename them")
-
-
-def encode_row(row: list[str], delimiter: str) -> bytes:
+def encode_row(row: list[str], delimiter: str) -> str:
     """Returns a row as CSV."""
     text = StringIO()
     csv.writer(text, delimiter=delimiter).writerow(row)
-    return text.getvalue().encode(errors="surrogateescape")
-
-
-def _first_row(delimiter: str, start: bytes) -> list[str]:
-    with suppress(DocumentError):
-        for _, row in parse_rows([start], delimiter):
-            return row
-    return []
+    return text.getvalue()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 from collections.abc import Iterator
@@ -10,8 +9,8 @@ from difflib import get_close_matches
 
 import msgspec
 
-BOM = codecs.BOM_UTF8
-UTF16_BOMS = codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE
+SETTINGS = ("yaml", "json", "toml", "ini", "env", "properties")
+FORMATS = ("jsonl", "csv", *SETTINGS, "files", "consul", "etcdctl")
 EXTENSIONS = {
     ".jsonl": "jsonl",
     ".ndjson": "jsonl",
@@ -19,13 +18,14 @@ EXTENSIONS = {
     ".yml": "yaml",
     ".json": "json",
     ".toml": "toml",
+    ".ini": "ini",
     ".env": "env",
     ".properties": "properties",
 }
 _ALL_EXTENSIONS = EXTENSIONS | {".csv": "csv", ".tsv": "csv"}
 _FORMAT_WORDS = {end.removeprefix("."): format for end, format in _ALL_EXTENSIONS.items()}
 _TYPO_SIMILARITY = 0.85  # yam and jsn are typos, but ts and html are not
-_JSONL_START = re.compile(rb'\s*\{\s*"(key|value)(_b64)?"\s*:')
+_JSONL_START = re.compile(r'\s*\{[ \t]*"(key|value)(_b64)?"\s*:')
 _Fields = dict[str, msgspec.Raw]
 
 
@@ -43,7 +43,8 @@ def formats_in_name(path: str) -> Iterator[tuple[str, str]]:
     """
     for extension in re.finditer(r"\.([^./]*+)(?![^/]*/)", path):
         text = extension[1].lower()
-        words = [word for word in _FORMAT_WORDS if word in text]
+        # Too many other words contain ini, such as mini and init.
+        words = [word for word in _FORMAT_WORDS if word in (text if word != "ini" else [text])]
         for word in words or get_close_matches(text, _FORMAT_WORDS, cutoff=_TYPO_SIMILARITY):
             yield path[: extension.start()], _FORMAT_WORDS[word]
 
@@ -55,30 +56,27 @@ def is_csv(path: str) -> bool:
 
 def without_gzip_suffix(path: str) -> str:
     """Returns a.csv for a.csv.gz, and any other path as it is."""
-    return re.sub(r"(?i)\.gz\Z", "", path)
+    return path[:-3] if path[-3:].lower() == ".gz" else path
 
 
 def is_read_in_folder(name: str, with_tables: bool) -> bool:
     """Returns whether a file's extension is known. `with_tables` says that there is a template."""
+    if by_name(name):
+        return True
     inner_format = by_name(without_gzip_suffix(name))
     is_table = is_csv(name) or inner_format == "json"  # Spark names its JSONL part-0.json.gz
-    return bool(by_name(name)) or inner_format == "jsonl" or (with_tables and is_table)
+    return inner_format == "jsonl" or (with_tables and is_table)
 
 
-def is_dotnet_settings(path: str) -> bool:
-    """Returns whether .NET reads this JSON file. It allows comments and trailing commas."""
-    return "appsettings" in os.path.basename(path).lower()
-
-
-def by_first_line(line: bytes) -> str | None:
+def by_start(start: str) -> str | None:
     """Recognizes JSONL. Other text is ambiguous: a="x" is valid in three formats."""
-    return "jsonl" if not line or _JSONL_START.match(line.removeprefix(BOM)) else None
+    return "jsonl" if not start or _JSONL_START.match(start) else None
 
 
-def by_content(data: bytes) -> str | None:
+def by_content(data: str) -> str | None:
     """Recognizes the dumps of Consul and etcdctl, which are JSON."""
     try:
-        if data.lstrip().startswith(b"["):
+        if data.lstrip().startswith("["):
             items = msgspec.json.decode(data, type=list[_Fields])
             return "consul" if items and {"key", "flags", "value"} <= items[0].keys() else None
         fields = msgspec.json.decode(data, type=_Fields)

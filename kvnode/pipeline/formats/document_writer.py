@@ -1,4 +1,4 @@
-"""Writes records as a YAML or JSON document that reads back the same.
+"""Writes keys as a YAML or JSON document that reads back the same.
 
 Quotes are the hard part, because YAML parsers disagree on values without them. For PyYAML, n is a
 string, and for Go's parser it can be false. So a text gets quotes if one of them would give it a
@@ -8,15 +8,14 @@ type.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 
 import msgspec
 import yaml
 from msgspec import Raw
 
-from kvnode.client.recipes.nested_data import nest
-from kvnode.pipeline.formats.tree import unquoted
-from kvnode.pipeline.source.collector import Record
+from kvnode.client.recipes.nested_data import Pairs, nest
+from kvnode.pipeline.formats.tree import STRING, kind_of
+from kvnode.pipeline.formats.yaml_files import ODD_SPACE_AS_SYNTAX
 
 _TYPED_IN_GO = re.compile(r"[yYnN]|[-+]?(0[xXoObB]\w+|[0-9_]*(\.[0-9_]*)?([eE][-+]?[0-9_]+)?)")
 
@@ -28,8 +27,8 @@ class _ExactNumber(str):
 class _Dumper(yaml.CSafeDumper):
     def represent_text(self, text: str) -> yaml.Node:
         """PyYAML would leave 1e3, 089 and n without quotes, but other parsers give them types."""
-        is_typed = _TYPED_IN_GO.fullmatch(text) or not isinstance(unquoted(text), str)
-        style = "'" if is_typed else None
+        is_typed = _TYPED_IN_GO.fullmatch(text) or kind_of(text) is not STRING
+        style = "'" if is_typed or ODD_SPACE_AS_SYNTAX.search(text) else None
         return self.represent_scalar("tag:yaml.org,2002:str", text, style)
 
     def represent_literal(self, literal: Raw) -> yaml.Node:
@@ -50,10 +49,9 @@ _Dumper.add_representer(Raw, _Dumper.represent_literal)
 
 
 def encode_document(
-    records: Iterable[Record], prefix: bytes, format: str, lists: str, exact: bool = False
+    pairs: Pairs, prefix: bytes, format: str, lists: str, exact: bool = False
 ) -> bytes:
-    """Encodes records whose names form a tree. `lists` and `exact` are those of `nest`."""
-    pairs = ((record.key, record.value) for record in records)
+    """Encodes keys whose names form a tree. `lists` and `exact` are those of `nest`."""
     if format == "json":
         root = nest(pairs, prefix, lists, exact, number=Raw, word=str)
         return msgspec.json.format(msgspec.json.encode(root)) + b"\n"

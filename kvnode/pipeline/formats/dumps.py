@@ -8,8 +8,8 @@ from typing import TypeVar
 
 import msgspec
 
-from kvnode.pipeline.keys import printable
-from kvnode.pipeline.source.collector import Collector
+from kvnode.pipeline.formats.json_files import places_of
+from kvnode.pipeline.formats.reading import FormatError, Row
 
 T = TypeVar("T")
 
@@ -33,82 +33,57 @@ class _EtcdEntry(msgspec.Struct):
     lease: int = 0
 
 
-def read_consul(data: bytes, out: Collector) -> None:
-    """Reads Consul's export. The empty entries that mark folders are left out."""
-    items = _decode(data, list[msgspec.Raw], "an export of Consul", line=1, out=out)
-    for line, entry in _entries(data, items or [], _ConsulEntry, out):
-        name = entry.key.encode()
-        if name.endswith(b"/") and not entry.value:
-            continue
-        if entry.flags:
-            out.warn(
-                line,
-                f"the flags of {printable(name)} are dropped, because keys have none",
-                kind="flags",
-            )
-        _add(name, entry.value or b"", line, out)
+def read_consul(text: str) -> Iterator[Row | FormatError]:
+    """Reads Consul's export, except the empty entries that mark folders. Errors: FormatError."""
+    items = _decode(text, list[msgspec.Raw], "an export of Consul")
+    for line, _, item in locate_items(text, items):
+        try:
+            entry = _decode(item, _ConsulEntry, "a key and value", line)
+            warning = "Consul's flags are dropped, because keys have none" if entry.flags else ""
+            if entry.value or not entry.key.endswith("/"):
+                yield Row(entry.key.encode(), entry.value or b"", line, 0, "key", warning)
+        except FormatError as error:
+            yield error
 
 
-def read_etcdctl(data: bytes, out: Collector) -> None:
-    """Reads etcdctl's response. Keys with a lease are left out."""
-    response = _decode(data, _EtcdResponse, "the output of `etcdctl get -w json`", line=1, out=out)
-    if response is None:
-        return
+def read_etcdctl(text: str) -> Iterator[Row | FormatError]:
+    """Reads etcdctl's response. Errors: FormatError."""
+    response = _decode(text, _EtcdResponse, "the output of `etcdctl get -w json`")
     if response.more or response.count > len(response.kvs):
-        out.reject(1, "the export lacks keys of its range; repeat it without --limit or filters")
-    for line, entry in _entries(data, response.kvs, _EtcdEntry, out):
-        if entry.lease:
-            out.skip_leased()
-        else:
-            _add(entry.key, entry.value, line, out)
+        yield FormatError(1, "the export lacks keys; repeat it without --limit or filters")
+    for line, _, item in locate_items(text, response.kvs):
+        try:
+            entry = _decode(item, _EtcdEntry, "a key and value", line)
+            yield Row(entry.key, entry.value, line, 0, "leased" if entry.lease else "key")
+        except FormatError as error:
+            yield error
 
 
-def _add(key: bytes, value: bytes, line: int, out: Collector) -> None:
-    """A dump has whole keys. One that is already under the prefix stays where it is."""
-    if key.startswith(out.prefix):
-        out.add_key(key, value, line)
-    else:
-        out.add(key, value, line)
-
-
-def _entries(
-    data: bytes, items: list[msgspec.Raw], kind: type[T], out: Collector
-) -> Iterator[tuple[int, T]]:
-    """Decodes the items of a list in `data`, and yields each valid one with its line."""
-    for line, _, text in locate_items(data, items):
-        entry = _decode(text, kind, "a key and value", line, out)
-        if entry is not None:
-            yield line, entry
-
-
-def _decode(text: bytes, kind: type[T], expected: str, line: int, out: Collector) -> T | None:
+def _decode(text: str, kind: type[T], expected: str, line: int = 1) -> T:
     try:
         return msgspec.json.decode(text, type=kind, strict=False)
-    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        out.reject(error_line(text, error, line), f"not {expected}: {error}", text)
-        return None
+    except (msgspec.DecodeError, RecursionError) as error:
+        line += split_at_error(text, error)[0] - 1
+        raise FormatError(line, f"not {expected}: {error}", text) from None
 
 
-def locate_items(data: bytes, items: list[msgspec.Raw]) -> Iterator[tuple[int, int, bytes]]:
-    """Yields the line, the column in bytes, and the text of each item of a JSON array in `data`."""
-    start = end = 0
-    line = 1
-    last_newline = -1
-    for text in map(bytes, items):
-        previous = start
-        start = data.index(text, end)
-        end = start + len(text)
-        line += data.count(b"\n", previous, start)
-        last_newline = max(last_newline, data.rfind(b"\n", previous, start))
-        yield line, start - last_newline, text
+def locate_items(text: str, items: list[msgspec.Raw]) -> Iterator[tuple[int, int, str]]:
+    """Yields the line, the column and the text of each item of a JSON array in `text`."""
+    current = ""
+
+    def starts() -> Iterator[int]:
+        nonlocal current
+        start = 0
+        for item in items:
+            end, current = start + len(current), str(item, "utf-8")
+            start = text.index(current, end)
+            yield start
+
+    return ((line, column, current) for line, column in places_of(text, starts()))
 
 
-def error_line(text: bytes, error: Exception, first_line: int = 1) -> int:
-    """Returns the line of an error that msgspec has found in `text`."""
-    return first_line + text.count(b"\n", 0, error_offset(error))
-
-
-def error_offset(error: Exception) -> int:
-    """Returns the position in bytes of an error that msgspec has found, or 0 if it has none."""
-    offset = re.search(r"\(byte (\d+)\)", str(error))
-    return int(offset[1]) if offset else 0
+def split_at_error(text: str, error: Exception) -> tuple[int, bytes]:
+    """Returns the line of an error that msgspec has found in `text`, and what follows it."""
+    match = re.search(r"\(byte (\d+)\)", str(error))
+    data, offset = text.encode(), int(match[1]) if match else 0
+    return data.count(b"\n", 0, offset) + 1, data[offset:]

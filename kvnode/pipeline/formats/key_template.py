@@ -1,6 +1,6 @@
 """Builds the key of a table's row from its fields, as in {region}/{sku}.
 
-Braces hold a field's name exactly as the table spells it. There are no expressions or format
+Braces hold only a field's name. There are no expressions or format
 specifications, because the template may come from the .kvnode.yml of an untrusted pull request.
 """
 
@@ -23,11 +23,16 @@ class KeyTemplate:
 
     fields: the names in braces, in order.
     pattern: the template in UTF-8, with %b in place of each field.
+    value_field: the field that has a row's value, or None if the value is the whole row as JSON.
+    exact: whether the fields in a key are escaped, and each value is JSON.
     """
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, value_field: str | None = None, exact: bool = False) -> None:
+        self.value_field = value_field
+        self.exact = exact
         self.fields: list[str] = _FIELD.findall(text)
         self.pattern = _FIELD.sub("%b", text.replace("%", "%%")).encode(errors="surrogateescape")
+        self.needed_fields = self.fields if value_field is None else [*self.fields, value_field]
         if not 1 <= len(self.fields) <= FIELDS_MAX or re.search(rb"[{}]", self.pattern):
             raise OptionError(
                 f"--key-template needs 1 to {FIELDS_MAX} field names in braces, and no other "

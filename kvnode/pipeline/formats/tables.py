@@ -1,34 +1,32 @@
 """Reads tables: CSV, JSONL with any fields, and JSON arrays of objects.
 
-Each row becomes one record. A `KeyTemplate` builds its key, and its value is the row as compact
-JSON. The fields of CSV are strings. JSON is never converted, so 1.10 keeps its digits.
-
-CSV and JSONL are read in blocks, so they may be larger than the memory.
+A `KeyTemplate` builds each row's name. Its value is the row as compact JSON, or one of its fields.
+The fields of CSV are strings. JSON is never converted, so 1.10 keeps its digits.
 """
 
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from io import BytesIO
-from itertools import chain, count, repeat
-from typing import BinaryIO
+from itertools import count, repeat
 
 import msgspec
 
 from kvnode.client.recipes.nested_data import escape_name
 from kvnode.pipeline.errors import NAN_ADVICE
-from kvnode.pipeline.formats import csv_rows, detection
-from kvnode.pipeline.formats.dumps import error_line, error_offset, locate_items
+from kvnode.pipeline.formats import csv_rows
+from kvnode.pipeline.formats.csv_rows import PADDING
+from kvnode.pipeline.formats.dumps import locate_items, split_at_error
 from kvnode.pipeline.formats.key_template import KeyTemplate, describe_fields
-from kvnode.pipeline.formats.tree import DocumentError
-from kvnode.pipeline.keys import key_below
-from kvnode.pipeline.source.collector import Collector
+from kvnode.pipeline.formats.reading import FormatError, Row
 
-_BLOCK_BYTES = 256 << 10
-_JSON_ERRORS = msgspec.DecodeError, UnicodeError, RecursionError
-_QUOTE, _BACKSLASH = b'"\\'
+_JSON_ERRORS = msgspec.DecodeError, RecursionError
+_JOINED_ROWS = (
+    "a field in quotes has tabs and newlines, so stray quotes may have joined several rows; "
+    "export the table as CSV or JSONL"
+)
 
 _decode_row = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _decode_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
@@ -40,135 +38,81 @@ class _RowError(Exception):
     """A row is invalid. The message shows no value."""
 
 
-def read_block(file: BinaryIO) -> bytes:
-    """Returns the next whole lines of a file, or b"" at its end."""
-    return file.read(_BLOCK_BYTES) + file.readline()
-
-
-def table_format(start: bytes, format: str | None, template: KeyTemplate) -> str | None:
-    """Returns csv, jsonl or json for the first block of a table, or None for another file.
-
-    format: what --format or the file's name says, if anything.
-    """
-    start = start.removeprefix(detection.BOM).lstrip()
-    if format is None:
-        return {b"[": "json", b"{": "jsonl"}.get(start[:1], "csv")
-    if format == "json" and not start.startswith(b"["):
-        # Many programs write JSONL into files named .json.
-        names = set(json_fields(start))
-        is_jsonl = names and (names.issuperset(template.fields) or not is_one_object(start))
-        return "jsonl" if is_jsonl else None
-    return format if format in ("csv", "jsonl", "json") else None
-
-
-def is_one_object(data: bytes) -> bool:
+def is_one_object(text: str) -> bool:
     """Returns whether JSON is a single line with an object, which may be a document or a row."""
-    return data.lstrip().startswith(b"{") and b"\n" not in data.strip()
+    return text.lstrip().startswith("{") and "\n" not in text.strip()
 
 
-def json_fields(data: bytes) -> list[str]:
-    """Returns the names in the first row of a JSON array or of JSONL, or none for other data."""
-    data = data.lstrip()
+def json_fields(text: str) -> list[str]:
+    """Returns the names in the first row of a JSON array or of JSONL, or none for other text."""
+    text = text.lstrip()
     with suppress(ValueError, RecursionError):
-        text = data[1:].lstrip() if data.startswith(b"[") else data.partition(b"\n")[0]
-        row, _ = json.JSONDecoder().raw_decode(text.decode())
+        text = text[1:].lstrip() if text.startswith("[") else text.partition("\n")[0]
+        row, _ = json.JSONDecoder(parse_int=str).raw_decode(text)
         if isinstance(row, dict):
             return list(row)
     return []
 
 
-class TableReader:
-    """Passes the rows of tables to `out`."""
-
-    def __init__(self, template: KeyTemplate, out: Collector) -> None:
-        self._fields = template.fields
-        self._pattern = template.pattern
-        self._out = out
-
-    def read(self, start: bytes, file: BinaryIO, format: str) -> None:
-        """Reads a table in a format from `table_format`. `start` is the file's first block."""
-        out = self._out
-        out.mark_table()
-        blocks = self._blocks(start, file)
+def read_csv(
+    start: str, lines: Iterable[str], template: KeyTemplate
+) -> Iterator[Row | FormatError]:
+    """Reads all `lines`. `start` is a copy of the first ones. Errors: FormatError."""
+    first_line, _, delimiter, is_spaced = csv_rows.find_header(start, template.needed_fields)
+    rows = csv_rows.parse_rows(lines, delimiter, is_spaced, first_line or 1)
+    line, cells = next((row for row in rows if not csv_rows.is_blank(row[1])), (0, []))
+    if not cells:
+        return
+    header = [*map(csv_rows.name_in, cells)]
+    columns = _find_columns(header, line, template.needed_fields)
+    key_columns = columns[: len(template.fields)]
+    unnamed = [column for column, name in enumerate(header) if not name]
+    key_name = header[columns[0]]
+    repeated_names = key_name, f'"{key_name}"'
+    fields: dict[str, str] = {}  # reused, which is faster than a new dict for each row
+    for line, row in rows:
+        # Spreadsheets quote the fields of TSV, but for many other programs a quote is data.
+        if delimiter == "\t" and "\t" in "".join(row) and any("\t" in c and "\n" in c for c in row):
+            raise FormatError(line, _JOINED_ROWS)
         try:
-            if format == "csv":
-                self._read_csv(blocks)
-            elif format == "jsonl":
-                lines = chain.from_iterable(map(BytesIO, blocks))
-                self._read_json(zip(count(1), repeat(0), lines))
+            if len(row) != len(header) or unnamed:
+                _check_columns(row, header, unnamed)
+            parts = []
+            for column in key_columns:
+                cell = row[column] = row[column].strip(PADDING)
+                parts.append(cell.encode())
+            if row[columns[0]] in repeated_names and [*map(csv_rows.name_in, row)] == header:
+                raise _RowError("the header is repeated, as in concatenated files; remove it")
+            if template.value_field is not None:
+                value = (_encode if template.exact else str.encode)(row[columns[-1]])
             else:
-                self._read_json(_array_items(b"".join(blocks)))
-        except DocumentError as error:
-            out.reject_file(*error.args)
-
-    def _blocks(self, block: bytes, file: BinaryIO) -> Iterator[bytes]:
-        while block:
-            self._out.note_input(len(block))
-            yield block
-            block = read_block(file)
-
-    def _read_csv(self, blocks: Iterator[bytes]) -> None:
-        delimiter, start = csv_rows.find_delimiter(next(blocks, b""), self._fields)
-        rows = csv_rows.parse_rows(chain([start], blocks), delimiter)
-        line, header = next(rows, (0, []))
-        if not header:
-            return
-        csv_rows.check_header(header, line, self._fields)
-        key_columns = [header.index(name) for name in self._fields]
-        unnamed = [column for column, name in enumerate(header) if not name]
-        # In concatenated files, a later header can follow a byte order mark.
-        header_starts = header[0], f"\ufeff{header[0]}", f'\ufeff"{header[0]}"'
-        fields: dict[str, str] = {}  # reused, which is faster than a new dict for each row
-        for line, row in rows:
-            if delimiter == "\t" and "\t" in "".join(row):
-                self._warn_of_joined_rows(row, line)
-            try:
-                if row[0] in header_starts and row[1:] == header[1:]:
-                    raise _RowError("the header is repeated, as in concatenated files; remove it")
-                if len(row) != len(header) or unnamed:
-                    _check_columns(row, header, unnamed)
                 fields.update(zip(header, row))  # noqa: B905
                 if unnamed:
                     del fields[""]
                     if row[0] and not header[0]:  # the index column of pandas and R
                         fields[""] = row[0]
-                self._add([row[column].encode() for column in key_columns], _encode(fields), line)
-            except (_RowError, UnicodeError) as error:
-                reason = str(error) if isinstance(error, _RowError) else csv_rows.NOT_UTF8
-                self._out.reject(line, reason, csv_rows.encode_row(row, delimiter))
+                value = _encode(fields)
+            yield Row(_name(template, parts), value, line)
+        except _RowError as error:
+            if not csv_rows.is_blank(row):
+                yield FormatError(line, str(error), csv_rows.encode_row(row, delimiter))
 
-    def _warn_of_joined_rows(self, row: list[str], line: int) -> None:
-        """Spreadsheets quote the fields of TSV, but for many other programs a quote is data."""
-        if any("\t" in field and "\n" in field for field in row):
-            self._out.warn(
+
+def _find_columns(header: list[str], line: int, fields: list[str]) -> list[int]:
+    counts = Counter(name for name in header if name)
+    columns = []
+    for field in fields:
+        if (column := csv_rows.column_of(field, header)) is None:
+            raise FormatError(
                 line,
-                "a field in quotes has tabs and newlines, so several rows may have been read as "
-                "one; if the quotes are data, export the table as CSV or JSONL",
+                f"the field {{{field}}} is missing in this row, which must be the header: a title "
+                f"above the header may fill only its first cell; {describe_fields(counts)}",
             )
-
-    def _read_json(self, rows: Iterable[tuple[int, int, bytes]]) -> None:
-        """Reads rows that come with their line and column."""
-        for line, column, text in rows:
-            try:
-                value = msgspec.json.format(text, indent=-1)
-                if not value.isascii():
-                    value.decode()  # msgspec does not check the strings that it only copies
-                row = _decode_row(value)
-                if len(_encode(row)) != len(value):  # a name is repeated, or has an escape
-                    _check_unique_names(value, len(row))
-                self._add(_key_parts(row, self._fields), value, line, column)
-            except (_RowError, *_JSON_ERRORS) as error:
-                if text.strip():
-                    where = f" (the row starts in column {column})" if column else ""
-                    self._out.reject(line, _json_reason(error, text) + where, text)
-
-    def _add(self, key_parts: list[bytes], value: bytes, line: int, column: int = 0) -> None:
-        out = self._out
-        if not all(key_parts):
-            raise _RowError(f"the key's field {{{self._fields[key_parts.index(b'')]}}} is empty")
-        name = self._pattern % tuple(map(escape_name, key_parts) if out.exact else key_parts)
-        out.charge(len(name) + len(value), line)  # each row repeats the template and the header
-        out.add_key(key_below(out.prefix, name), value, line, column)
+        columns.append(column)
+    for name, times in counts.items():
+        if times > 1:
+            raise FormatError(line, f"{times} columns have the name {name}; rename them")
+    return columns
 
 
 def _check_columns(row: list[str], header: list[str], unnamed: list[int]) -> None:
@@ -178,49 +122,81 @@ def _check_columns(row: list[str], header: list[str], unnamed: list[int]) -> Non
             "column one field, and put a field with a delimiter or a newline in quotes"
         )
     for column in unnamed:
-        if column > 0 and row[column]:
+        if column > 0 and row[column].strip(PADDING):
             raise _RowError(f"column {column + 1} has a value but no name; name it in the header")
 
 
-def _array_items(data: bytes) -> Iterator[tuple[int, int, bytes]]:
+def read_jsonl(lines: Iterable[str], template: KeyTemplate) -> Iterator[Row | FormatError]:
+    """Reads a row from each line that is not blank."""
+    return _read_json(zip(count(1), repeat(0), lines), template)
+
+
+def read_array(text: str, template: KeyTemplate) -> Iterator[Row | FormatError]:
+    """Reads a JSON array of rows. Errors: FormatError."""
     try:
-        return locate_items(data, _decode_array(data))
+        return _read_json(locate_items(text, _decode_array(text)), template)
     except _JSON_ERRORS as error:
-        raise DocumentError(error_line(data, error), _json_reason(error, data)) from None
+        raise FormatError(split_at_error(text, error)[0], _json_reason(error, text)) from None
 
 
-def _check_unique_names(row: bytes, unique_count: int) -> None:
-    if len(json.loads(row, object_pairs_hook=list, parse_int=str)) > unique_count:
-        raise _RowError("the row has two fields with the same name; remove one")
+def _read_json(
+    rows: Iterable[tuple[int, int, str]], template: KeyTemplate
+) -> Iterator[Row | FormatError]:
+    for line, column, text in rows:
+        try:
+            value = msgspec.json.format(text.lstrip("\ufeff").encode(), indent=-1)
+            row = _decode_row(value)
+            # The lengths differ if a name is repeated, or has an escape.
+            if len(_encode(row)) != len(value) and _count_names(value) > len(row):
+                raise _RowError("the row has two fields with the same name; remove one")
+            parts = [_key_part(row, field) for field in template.fields]
+            if template.value_field is not None:
+                value = _field(row, template.value_field)
+                if value.startswith(b'"') and not template.exact:
+                    value = _decode_string(value).encode()
+            yield Row(_name(template, parts), value, line, column)
+        except (_RowError, *_JSON_ERRORS) as error:
+            if text.strip():
+                where = f" (the row starts in column {column})" if column else ""
+                yield FormatError(line, _json_reason(error, text) + where, text)
 
 
-def _key_parts(row: dict[str, msgspec.Raw], names: list[str]) -> list[bytes]:
-    """Returns the text of each of the key's fields. A number or a boolean stays as written."""
-    parts = []
-    for name in names:
-        if name not in row:
-            raise _RowError(f"the key's field {{{name}}} is missing; {describe_fields(row)}")
-        text = _encode(row[name])
-        if text[0] == _QUOTE:
-            text = _decode_string(text).encode() if _BACKSLASH in text else text[1:-1]
-        elif text[0] in b"n[{":
-            kind = "null" if text == b"null" else "nested"
-            raise _RowError(f"the key's field {{{name}}} is {kind}; it must be text or a number")
-        parts.append(text)
-    return parts
+def _name(template: KeyTemplate, parts: list[bytes]) -> bytes:
+    if not all(parts):
+        raise _RowError(f"the key's field {{{template.fields[parts.index(b'')]}}} is empty")
+    return template.pattern % tuple(map(escape_name, parts) if template.exact else parts)
 
 
-def _json_reason(error: Exception, text: bytes) -> str:
+def _count_names(row: bytes) -> int:
+    return len(json.loads(row, object_pairs_hook=list, parse_int=str))
+
+
+def _field(row: dict[str, msgspec.Raw], name: str) -> bytes:
+    if name not in row:
+        raise _RowError(f"the field {{{name}}} is missing; {describe_fields(row)}")
+    return _encode(row[name])
+
+
+def _key_part(row: dict[str, msgspec.Raw], name: str) -> bytes:
+    """Returns the text of a field. A number or a boolean stays as written."""
+    text = _field(row, name)
+    if text.startswith(b'"'):
+        return _decode_string(text).strip(PADDING).encode()
+    if text[0] in b"n[{":
+        kind = "null" if text == b"null" else "nested"
+        raise _RowError(f"the key's field {{{name}}} is {kind}; it must be text or a number")
+    return text
+
+
+def _json_reason(error: Exception, text: str) -> str:
     match error:
         case _RowError():
             return str(error)
-        case UnicodeError():
-            return "not UTF-8 text: save the file as UTF-8"
         case RecursionError():
             return "the row is nested too deeply"
         case msgspec.ValidationError():
             return "a row must be a JSON object"
-        case _ if text.startswith(b"NaN", error_offset(error)):
+        case _ if split_at_error(text, error)[1].startswith(b"NaN"):
             return f"not JSON: a value is NaN; {NAN_ADVICE}"
         case _:
             return f"not JSON: {error}"

@@ -26,7 +26,7 @@ from kvnode.client.results import KeyValue
 from kvnode.pipeline.changes import Change, Summary, count_changes
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.planning.list_items import ListItems
-from kvnode.pipeline.source.collector import Record
+from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import AnyReader, StoreReader
 from kvnode.pipeline.warning_lines import WarningLines

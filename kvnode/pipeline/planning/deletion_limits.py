@@ -10,7 +10,7 @@ import re
 from fractions import Fraction
 
 from kvnode.pipeline.errors import PipelineError
-from kvnode.pipeline.source.collector import SourceContents
+from kvnode.pipeline.source.contents import SourceContents
 
 MaxDeletes = int | str | None
 """A number of keys, a share such as "25%", or None for the default."""

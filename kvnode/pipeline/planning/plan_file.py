@@ -38,7 +38,7 @@ from kvnode.pipeline.planning.reviewed_state import (
     spool_of,
 )
 from kvnode.pipeline.private_file import private_file
-from kvnode.pipeline.source.files import PathName
+from kvnode.pipeline.source.options import PathName
 from kvnode.pipeline.spool import Spool
 
 VERSION = 3

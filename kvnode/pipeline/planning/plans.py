@@ -62,9 +62,9 @@ from kvnode.pipeline.planning.writer import ChangeWriter, check_atomic_patterns,
 from kvnode.pipeline.prefix_counts import maybe_count, prefix_hint
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
-from kvnode.pipeline.source.collector import Collector, SourceContents
-from kvnode.pipeline.source.files import PathName
+from kvnode.pipeline.source.contents import SourceContents
 from kvnode.pipeline.source.kinds import Source, Store, read_source, read_store, shape_of
+from kvnode.pipeline.source.options import PathName
 from kvnode.pipeline.source.schema import Schema
 from kvnode.pipeline.store_reader import StoreReader, despite_compactions, open_reader
 from kvnode.pipeline.warning_lines import WarningLines
@@ -198,11 +198,8 @@ def plan_rollback(
             "`kvnode history` lists the revisions"
         )
     target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
-    collector = Collector(prefix, progress)
-    read_store(Store(archive or client, revision=to), target.exclusions, collector)
-    rollback = Plan(
-        client, collector.finish(), target, revision=0, progress=progress, is_rollback=True
-    )
+    past = read_store(Store(archive or client, revision=to), target.exclusions, prefix, progress)
+    rollback = Plan(client, past, target, revision=0, progress=progress, is_rollback=True)
     if rollback.is_empty:  # this replaces the warning about the empty source
         hint = prefix_hint(client, rollback.prefix)
         rollback.warnings[:] = [
@@ -229,9 +226,8 @@ def plan_since(
     prefix = as_folder(prefix)
     target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
     since = check_when("since", since)
-    collector = Collector(prefix, progress)
-    read_store(Store(client), target.exclusions, collector)
-    return Plan(archive or client, collector.finish(), target, since, progress)
+    contents = read_store(Store(client), target.exclusions, prefix, progress)
+    return Plan(archive or client, contents, target, since, progress)
 
 
 def plan_revert(

@@ -30,7 +30,8 @@ from kvnode.pipeline.planning.comparison import Comparison, Target, existence_gu
 from kvnode.pipeline.planning.conflicts import Conflicts
 from kvnode.pipeline.planning.undo_digest import UndoDigest
 from kvnode.pipeline.recorded_past import Excerpt, RecordedPast
-from kvnode.pipeline.source.collector import Collector, Record, SourceContents
+from kvnode.pipeline.source.contents import Record, SourceContents
+from kvnode.pipeline.source.records.sorter import RecordSorter
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import StoreReader
 from kvnode.pipeline.warning_lines import WarningLines
@@ -55,14 +56,12 @@ class _Step(msgspec.Struct, array_like=True, gc=False):
 _decode_step = msgspec.msgpack.Decoder(_Step).decode
 
 
-class _StepCollector(Collector):
-    """Sorts steps by key, and joins those of one key: A to B and B to C become A to C."""
-
-    def _on_duplicate(self, earlier: Record, later: Record) -> Record:
-        first, last = _decode_step(earlier.value), _decode_step(later.value)
-        disturbed = first.disturbed or last.disturbed or first.after != last.before
-        later.value = msgspec.msgpack.encode(_Step(first.before, last.after, disturbed))
-        return later
+def _join_steps(earlier: Record, later: Record) -> Record:
+    """Joins the steps of one key: A to B and B to C become A to C."""
+    first, last = _decode_step(earlier.value), _decode_step(later.value)
+    disturbed = first.disturbed or last.disturbed or first.after != last.before
+    later.value = msgspec.msgpack.encode(_Step(first.before, last.after, disturbed))
+    return later
 
 
 def read_steps(
@@ -87,8 +86,7 @@ def read_steps(
     wanted = set(chain(*ranges))
     with_changes = set()
     digest = UndoDigest(with_values=True)
-    collector = _StepCollector(target.prefix, progress)
-    collector.begin("<history>")
+    sorter = RecordSorter(progress, _join_steps)
     for revision, group in groupby(_events(client, target.prefix, first, last), _revision_of):
         if revision not in wanted:
             continue
@@ -105,8 +103,9 @@ def read_steps(
                 target.exclusions.note_match(key)
             else:
                 step = _Step(_state(before.get(key)), _state(after.get(key)))
-                collector.add_key(key, msgspec.msgpack.encode(step))
-    contents = collector.finish()
+                value = msgspec.msgpack.encode(step)
+                sorter.add([Record(key, value, file=0, line=0, column=0)], len(key) + len(value))
+    contents = SourceContents(sorter.finish())
     where = f" under {printable(target.prefix)}" if target.prefix else ""
     if not contents.records.item_count:
         raise PipelineError(

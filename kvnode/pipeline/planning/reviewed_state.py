@@ -34,7 +34,7 @@ from kvnode.pipeline.keys import printable
 from kvnode.pipeline.planning.comparison import Comparison
 from kvnode.pipeline.planning.conflicts import Conflicts
 from kvnode.pipeline.planning.past_deletions import deletions_after
-from kvnode.pipeline.source.collector import Record
+from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.spool import Spool, key_of
 from kvnode.pipeline.store_reader import AnyReader
 

@@ -7,13 +7,11 @@ which have no spelling, and at most 17 digits. Publishing that data again would 
 
 from __future__ import annotations
 
-import json
-
 from msgspec.structs import replace
 
 from kvnode.client.recipes.nested_data import is_json
 from kvnode.pipeline.formats.tree import parse_literal
-from kvnode.pipeline.source.collector import Record
+from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import AnyReader
 
@@ -37,7 +35,5 @@ def with_stored_numbers(records: Spool[Record], reader: AnyReader) -> Spool[Reco
 def _is_respelled(stored: bytes, new: bytes) -> bool:
     if stored == new or not is_json(stored):
         return False
-    # An exact import writes Infinity as a string, because JSON has no such number.
-    republished = json.loads(json.dumps(parse_literal(stored.decode())), parse_constant=str)
     # For ==, true is 1 and 1 is 1.0.
-    return repr(republished) == repr(parse_literal(new.decode()))
+    return repr(parse_literal(stored.decode())) == repr(parse_literal(new.decode()))

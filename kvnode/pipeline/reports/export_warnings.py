@@ -17,8 +17,8 @@ from kvnode.client.recipes.nested_data import LIST_FORMS, is_numbered, looks_exa
 from kvnode.pipeline.errors import place
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.keys import printable
-from kvnode.pipeline.source.collector import Record
-from kvnode.pipeline.source.files import PathName
+from kvnode.pipeline.source.contents import Record
+from kvnode.pipeline.source.options import PathName
 from kvnode.pipeline.spool import Spool
 
 

@@ -14,6 +14,7 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
+from operator import attrgetter
 from pathlib import Path
 from typing import BinaryIO
 
@@ -28,6 +29,7 @@ from kvnode.client.messages import Data, as_folder
 from kvnode.client.recipes.nested_data import (
     LIST_FORMS,
     FaultOf,
+    Pairs,
     decode_exact,
     exact_fault,
     text_fault,
@@ -35,23 +37,23 @@ from kvnode.client.recipes.nested_data import (
 )
 from kvnode.pipeline.errors import OptionError, PipelineError, check_switches, one_line
 from kvnode.pipeline.formats import detection
-from kvnode.pipeline.formats.assignments import encode_env, encode_properties
-from kvnode.pipeline.formats.document_writer import encode_document
 from kvnode.pipeline.formats.jsonl import encode_lines
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.reports.export_warnings import name_warnings, shape_warnings
-from kvnode.pipeline.source.collector import Collector, Record
-from kvnode.pipeline.source.file_search import is_bookkeeping
-from kvnode.pipeline.source.files import PathName
+from kvnode.pipeline.source.contents import Record
+from kvnode.pipeline.source.finding.search import is_bookkeeping
 from kvnode.pipeline.source.kinds import Store, read_store
+from kvnode.pipeline.source.options import PathName
+from kvnode.pipeline.source.parsing.settings import parse_alone
 from kvnode.pipeline.spool import Spool
 from kvnode.sidecar.variables import name_change_warnings
 
 _GET_ROWS = "`kvnode get {prefix} --prefix --print-value-only > rows.jsonl`"
 FORMATS = ("jsonl", "yaml", "json", "env", "properties", "files")
 _FILE_NAME_BYTES_MAX = 255
+_as_pair = attrgetter("key", "value")
 
 
 @dataclass(frozen=True)
@@ -102,10 +104,8 @@ def export(
     check_switches(exact=exact, keep_names=keep_names)
     if keep_names and format != "env":
         raise OptionError("--keep-names needs --format env")
-    collector = Collector(prefix, progress)
     exclusions = Exclusions(prefix, exclude)
-    read_store(Store(client, revision=revision), exclusions, collector)
-    contents = collector.finish()
+    contents = read_store(Store(client, revision=revision), exclusions, prefix, progress)
     if format == "files":
         _check_tree(contents.records, prefix, _file_fault)
     elif exact and format != "jsonl":
@@ -118,16 +118,14 @@ def export(
         records = (_as_text(record, prefix) for record in records)
     if format == "files":
         _write_folder(records, prefix, path)
-    else:
+    elif format == "jsonl":
         with _open_output(output) as file:
-            if format == "jsonl":
-                file.writelines(encode_lines(page, prefix) for page in pages)
-            elif format == "env":
-                file.write(encode_env(records, prefix, allow, keep_names))
-            elif format == "properties":
-                file.write(encode_properties(records, prefix))
-            else:
-                file.write(encode_document(records, prefix, format, lists, exact))
+            file.writelines(encode_lines(map(_as_pair, page), prefix) for page in pages)
+    else:
+        pairs = map(_as_pair, records)
+        data = _encode_settings(pairs, prefix, format, lists, exact, allow, keep_names)
+        with _open_output(output) as file:
+            file.write(data)
     warnings = [
         *contents.warnings,
         *exclusions.warnings(),
@@ -153,6 +151,31 @@ def _check_options(path: str, format: str, lists: str, prefix: bytes) -> None:
         raise OptionError("--lists must be json, numbered or padded")
     if format == "files" and (not path or (os.path.exists(path) and names_in(path))):
         raise OptionError("--format files needs a new or empty folder as its --output")
+
+
+def _encode_settings(
+    pairs: Pairs,
+    prefix: bytes,
+    format: str,
+    lists: str,
+    exact: bool,
+    allow: str | Iterable[str],
+    keep_names: bool,
+) -> bytes:
+    """Errors: PipelineError, also if an import could not read the result."""
+    # The writers are loaded here, so that an import doesn't pay for their libraries.
+    from kvnode.pipeline.formats import document_writer, env_files, properties_files
+
+    if format == "env":
+        data = env_files.encode_env(pairs, prefix, allow, keep_names)
+    elif format == "properties":
+        data = properties_files.encode_properties(pairs, prefix)
+    else:
+        data = document_writer.encode_document(pairs, prefix, format, lists, exact)
+    if faults := parse_alone(data, format, "").invalid:
+        heading = "an import could not read this export; export JSONL, or --exclude the key"
+        raise PipelineError(f"{heading}\n{one_line(faults[0].reason)}")
+    return data
 
 
 def _open_output(output: PathName | BinaryIO) -> AbstractContextManager[BinaryIO]:

@@ -34,7 +34,6 @@ from kvnode.pipeline.keys import Exclusions, common_length
 from kvnode.pipeline.planning.comparison import Comparison, Target
 from kvnode.pipeline.prefix_counts import warn_if_no_keys
 from kvnode.pipeline.recorded_past import Excerpt, Gap, RecordedPast, RevisionOrTime
-from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.kinds import Store, read_store
 from kvnode.pipeline.stamp_text import UNKNOWN, author_text
 from kvnode.pipeline.store_reader import StoreReader, find_revision
@@ -236,9 +235,7 @@ def compare_revisions(
     """
     prefix = as_folder(prefix)
     target = Target(prefix, Exclusions(prefix, ()), prune=True, skip_existing=False)
-    collector = Collector(prefix, progress)
-    read_store(Store(client, revision=new), target.exclusions, collector)
-    records = collector.finish().records
+    records = read_store(Store(client, revision=new), target.exclusions, prefix, progress).records
     summary = Comparison(records, target, StoreReader(client, old), progress).summary
     if warn and not (summary or records.item_count):
         warn_if_no_keys(client, prefix)

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import chain
 from typing import Any
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
@@ -18,18 +20,23 @@ from kvnode.base.text.short_repr import fields_repr
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, as_folder, prefix_range
-from kvnode.pipeline.errors import OptionError, check_switches
+from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
+from kvnode.pipeline.formats.reading import Row
 from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.prefix_counts import no_keys_text
 from kvnode.pipeline.recorded_past import RecordedPast
-from kvnode.pipeline.source import mistakes
-from kvnode.pipeline.source.collector import Collector, SourceContents
-from kvnode.pipeline.source.collisions import collision_warnings
-from kvnode.pipeline.source.files import Files, PathName, read_files, read_nested
+from kvnode.pipeline.source.contents import SourceContents
+from kvnode.pipeline.source.options import (
+    NO_OPTIONS,
+    Files,
+    PathName,
+    ReadOptions,
+    Shape,
+    make_shape,
+)
 from kvnode.pipeline.source.python_data import ROWS_ADVICE, refuse_data_frame
-from kvnode.pipeline.source.schema import Schema, check_schema, load_schema
-from kvnode.pipeline.source.schema_coverage import SchemaCoverage
-from kvnode.pipeline.source.shape import NO_OPTIONS, Shape, make_shape
+from kvnode.pipeline.source.schema import Schema, load_schema
+from kvnode.pipeline.source.stages import Stages
 from kvnode.pipeline.store_reader import open_reader
 
 
@@ -74,29 +81,25 @@ def read_source(
 ) -> SourceContents:
     """Reads and checks a whole source. Errors: SourceError, PipelineError, OSError."""
     check_switches(override=override, skip_invalid=skip_invalid)
-    coverage = SchemaCoverage()
-    validator = None if schema is None else load_schema(schema, coverage)
-    out = Collector(
+    options = ReadOptions(
         prefix,
+        max_record_bytes,
         progress,
+        shape,
         override=override,
         skip_invalid=skip_invalid,
-        checks_files=checks_files,
-        record_bytes_max=sys.maxsize if isinstance(source, Store) else max_record_bytes,
-        for_schema=schema is not None,
+        checks_files=checks_files or schema is not None,
+        schema=None if schema is None else load_schema(schema),
     )
-    _read(source, shape, exclusions, out)
-    contents = out.finish()
-    if not (isinstance(source, Files) and source.allow_encrypted):
-        contents.warnings.extend(mistakes.encrypted_value_warnings(out))
-    contents.warnings.extend(collision_warnings(out))
-    contents.warnings.extend(mistakes.order_warnings(out))
-    if not (contents.records.item_count or contents.problems or isinstance(source, Store)):
-        contents.warnings.append("the source has no keys")
-    if validator is not None:
-        check_schema(validator, out)
-        contents.warnings.extend(coverage.warnings(validator.schema, out.layers.root))
-    return contents
+    with suppress(MemoryError):  # the memory is free again only after this block
+        contents = _read(source, exclusions, options)
+        if not (contents.records.item_count or contents.problems or isinstance(source, Store)):
+            contents.warnings.append("the source has no keys")
+        return contents
+    raise PipelineError(
+        "the source does not fit into memory; convert its large files to JSONL or CSV, "
+        "which are read line by line"
+    )
 
 
 @dataclass(frozen=True)
@@ -143,67 +146,75 @@ def validate(
     return Validated(contents.records.item_count, warnings)
 
 
-def _read(source: Source, shape: Shape, exclusions: Exclusions, out: Collector) -> None:
+def _read(source: Source, exclusions: Exclusions, options: ReadOptions) -> SourceContents:
     if isinstance(source, Store):
-        if shape != NO_OPTIONS:
+        if options.shape != NO_OPTIONS:
             raise OptionError(
                 "a store is copied as it is, so leave out exact, lists and json_depth"
             )
-        read_store(source, exclusions, out)
-    elif isinstance(source, Files):
-        read_files(source, out, shape)
-    elif isinstance(source, str | os.PathLike):
-        read_files(Files(source), out, shape)
+        return _read_store(source, exclusions, options)
+    stages = Stages(options)
+    if isinstance(source, Files | str | os.PathLike):
+        stages.read_files(source if isinstance(source, Files) else Files(source))
     elif isinstance(source, Data):  # empty bytes would pass for an empty list
         raise TypeError("a source can't be bytes: give a path as a str, or a mapping of keys")
     elif not isinstance(source, Mapping):
         refuse_data_frame(source)
-        _read_items(source, shape, out)
-    elif shape.exact or not _is_flat(source):
-        read_nested(source, out, shape)
+        paths: list[PathName] = []
+        stages.read_rows("<items>", _pairs(source, paths))
+        stages.read_files(Files(*paths))
+    elif options.shape.exact or not all(isinstance(value, Data) for value in source.values()):
+        stages.read_nested(source)
     else:
-        _read_items(source.items(), NO_OPTIONS, out)
+        stages.read_rows("<items>", _pairs(source.items(), []))
+    return stages.finish()
 
 
-def _is_flat(data: Mapping[Any, Any]) -> bool:
-    return all(isinstance(value, Data) for value in data.values())
+def read_store(
+    store: Store, exclusions: Exclusions, prefix: bytes, progress: Progress
+) -> SourceContents:
+    """Reads the keys of a store, and moves them to `prefix`. Errors: SourceError."""
+    return _read_store(store, exclusions, ReadOptions(prefix, sys.maxsize, progress))
 
 
-def read_store(store: Store, exclusions: Exclusions, out: Collector) -> None:
-    """Passes the keys of a store to `out`."""
-    prefix = out.prefix if store.prefix is None else as_folder(store.prefix)
+def _read_store(store: Store, exclusions: Exclusions, options: ReadOptions) -> SourceContents:
+    prefix = options.prefix if store.prefix is None else as_folder(store.prefix)
     reader = open_reader(store.client, prefix, store.revision)
-    out.begin("<store>")
     # Without a prefix to remove, the key /a goes to /new/a, and not to /new//a.
-    removed = prefix or out.prefix[-1:]
+    removed = prefix or options.prefix[-1:]
     key_count = 0
-    for page in reader.prefetched_pages(*prefix_range(prefix)):
-        key_count += len(page)
-        for stored in page:
-            key = out.prefix + stored.key.removeprefix(removed)
-            # An empty key is never excluded, so that `add_key` reports it.
-            if stored.lease or (exclusions.patterns and key and key in exclusions):
+
+    def rows() -> Iterator[Row]:
+        nonlocal key_count
+        for stored in chain.from_iterable(reader.prefetched_pages(*prefix_range(prefix))):
+            key_count += 1
+            name = stored.key.removeprefix(removed)
+            key = options.prefix + name
+            # An empty key is never excluded, so that it is reported.
+            is_omitted = stored.lease or (exclusions.patterns and key and key in exclusions)
+            if is_omitted:
                 exclusions.note_match(key)
-                if stored.lease:
-                    out.skip_leased()
-            else:
-                out.add_key(key, stored.value)
-    out.mark_revision(reader.revision)
+            if stored.lease or not is_omitted:
+                yield Row(name, stored.value, 0, 0, "leased" if stored.lease else "suffix")
+
+    stages = Stages(replace(options, record_bytes_max=sys.maxsize))
+    stages.read_rows("<store>", rows())
+    contents = stages.finish()
+    contents.revision = reader.revision
     if not key_count:
         text = no_keys_text(store.client, prefix)
-        out.contents.warnings.append(f"at revision {reader.revision}, {text}")
+        contents.warnings.append(f"at revision {reader.revision}, {text}")
+    return contents
 
 
-def _read_items(items: Iterable[Any], shape: Shape, out: Collector) -> None:
-    """Reads pairs and paths. In messages, the number of a pair stands for its line."""
-    paths = []
-    out.begin("<items>")
+def _pairs(items: Iterable[Any], paths: list[PathName]) -> Iterator[Row]:
+    """Yields the pairs, with their numbers as their lines. The other items go to `paths`."""
     for number, item in enumerate(items, 1):
         match item:
             case str() | os.PathLike():
                 paths.append(item)
             case (key, value) if isinstance(key, Data) and isinstance(value, Data):
-                out.add(as_bytes(key), as_bytes(value), number)
+                yield Row(as_bytes(key), as_bytes(value), number)
             case (key, value):
                 raise TypeError(
                     f"keys and values must be str or bytes, but item {number} has "
@@ -213,4 +224,3 @@ def _read_items(items: Iterable[Any], shape: Shape, out: Collector) -> None:
                 raise TypeError(
                     f"item {number} is neither a path nor a pair of key and value; {ROWS_ADVICE}"
                 )
-    read_files(Files(*paths), out, shape)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import math
 import os
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from numbers import Real
 from typing import Any
@@ -52,7 +53,6 @@ def encode_nested(data: Mapping[Any, Any], exact: bool) -> bytes:
     can't hold the data for another reason.
     """
     text = json.dumps(data, indent=2, default=_as_json_type)
-    # An exact mirror reads the stored number 1e999 as infinity, and `stored_numbers` restores it.
     reasons = [
         f"{'/'.join(map(str, path))} is {value}, which JSON can't hold"
         for path, value in _non_finite_values(data, ())
@@ -61,6 +61,8 @@ def encode_nested(data: Mapping[Any, Any], exact: bool) -> bytes:
     if reasons:
         reasons[0] += f"; use None, or {_FRAME_ADVICE}"
         raise SourceError([Problem(DATA_NAME, 0, reason) for reason in reasons])
+    if "Infinity" in text:  # an exact mirror reads the stored number 1e999 as infinity
+        text = re.sub(r"(?m)Infinity(?=,?$)", "1e999", text)
     return text.encode()
 
 

@@ -2,7 +2,7 @@
 
 The schema sees one tree. Documents keep their types, and are below their file's name if their keys
 are. A table's row is an object at the path of its key, and any other record is a string there.
-Messages never show a value.
+Messages never show a value, and a `$ref` is never fetched.
 
 For example, in a folder whose db.yml has `port: 5432`, it sees {"db": {"port": 5432}}. For a line
 of JSONL with the key db/port, it sees {"db": {"port": "5432"}}.
@@ -11,185 +11,198 @@ of JSONL with the key db/port, it sees {"db": {"port": "5432"}}.
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
 
 from kvnode.base.extras import need
-from kvnode.client.recipes.nested_data import unescape_name
-from kvnode.pipeline.errors import PipelineError, Problem, SourceError, place
-from kvnode.pipeline.formats import detection, documents
-from kvnode.pipeline.formats.tree import Entry, Map, below, parse_literal, plain
-from kvnode.pipeline.source.collector import Collector
-from kvnode.pipeline.source.schema_coverage import CHECKED_FORMATS, SchemaCoverage
+from kvnode.pipeline.errors import PipelineError, SourceError, one_line
+from kvnode.pipeline.formats import detection, tree
+from kvnode.pipeline.formats.tree import LIST, MAP, Node
+from kvnode.pipeline.keys import key_names
+from kvnode.pipeline.source.contents import Record
+from kvnode.pipeline.source.options import ReadOptions
+from kvnode.pipeline.source.parsing.settings import read_map
+from kvnode.pipeline.source.problems import Problems
 
 Schema = str | os.PathLike[str] | Mapping[str, Any]
 """A JSON Schema, or the path of a file that contains one."""
 
 _RULE_CHARACTERS_MAX = 200
-_ABOUT_NAMES = ("required", "dependentRequired", "additionalProperties", "unevaluatedProperties")
-"""The rules for which the library's message shows only names."""
+_NAMES_MAX = 3
+_TRACED_VALUES_MAX = 5000  # the library's trace of a validation takes 100 times as long
+_FOR_OTHER_NAMES = "additionalProperties", "patternProperties", "allOf", "$ref"
 
 
-def load_schema(schema: Schema, coverage: SchemaCoverage) -> Any:
-    """Returns a validator that reports to `coverage`. Errors: PipelineError, OSError."""
-    need("import", "jsonschema", "a schema")
-    import jsonschema
-    from referencing import Registry
+class Validator(NamedTuple):
+    """A schema, and the library's compiled form of it."""
 
-    rules = schema if isinstance(schema, Mapping) else _read(os.fspath(schema))
-    if not isinstance(rules.get("$schema", ""), str):
-        raise PipelineError("the schema is not valid: $schema must be a string")
-    kind = jsonschema.validators.validator_for(rules, jsonschema.Draft202012Validator)
+    rules: dict[str, Any]
+    compiled: Any
+
+
+def load_schema(schema: Schema) -> Validator:
+    """Errors: PipelineError, OSError."""
+    need("import", "jsonschema_rs", "a schema")
+    import jsonschema_rs
+
     try:
-        kind.check_schema(rules)
-    except jsonschema.SchemaError as error:
-        raise PipelineError(f"the schema is not valid at {error.json_path!a}") from None
-    checks = kind.VALIDATORS | {"uniqueItems": _unique_items}
-    observed = {keyword: coverage.observed(keyword, check) for keyword, check in checks.items()}
-
-    class FormatChecker(jsonschema.FormatChecker):  # type: ignore[misc]
-        def check(self, instance: object, format: str) -> None:
-            coverage.note_format(format)
-            super().check(instance, format)
-
-    return jsonschema.validators.extend(kind, observed)(
-        _without_dialect(rules, rules.get("$schema", kind.META_SCHEMA["$schema"]), coverage),
-        registry=Registry(),  # an empty registry retrieves nothing
-        format_checker=FormatChecker(CHECKED_FORMATS),
-    )
-
-
-def _without_dialect(rules: Any, dialect: str, coverage: SchemaCoverage) -> Any:
-    """Returns the rules without each `$schema` that only repeats the schema's own dialect.
-
-    At a `$schema`, the library switches to its standard validator for that dialect. That part would
-    then run without our `uniqueItems`, and unseen by `coverage`. A part in another dialect needs
-    the switch, so it stays. `const` and `enum` stay too, because they hold data.
-    """
-    if isinstance(rules, list):
-        return [_without_dialect(rule, dialect, coverage) for rule in rules]
-    if not isinstance(rules, Mapping):
-        return rules
-    if isinstance(rules.get("$schema"), str) and rules["$schema"] != dialect:
-        coverage.note_other_dialect()
-        return rules
-    return {
-        name: rule if name in ("const", "enum") else _without_dialect(rule, dialect, coverage)
-        for name, rule in rules.items()
-        if (name, rule) != ("$schema", dialect)
-    }
-
-
-def _unique_items(_validator: Any, wanted: bool, items: Any, _schema: Any) -> Iterator[Any]:
-    """The library compares each map of a list with all others, which takes quadratic time."""
-    from jsonschema import ValidationError
-
-    if wanted and isinstance(items, list) and len({*map(_comparable, items)}) < len(items):
-        yield ValidationError("an item is repeated")
-
-
-def _comparable(value: Any) -> str:
-    """Returns the same text for values that are equal in JSON."""
-    if isinstance(value, dict):
-        fields = (f"{name!r}:{_comparable(value[name])}" for name in sorted(value))
-        return "{" + ",".join(fields) + "}"
-    if isinstance(value, list):
-        return "[" + ",".join(map(_comparable, value)) + "]"
-    return repr(int(value) if isinstance(value, float) and value.is_integer() else value)
-
-
-def _read(path: str) -> Any:
-    format = "yaml" if detection.by_name(path) == "yaml" else "json"
-    try:
-        return plain(documents.read_settings(path, format), parse_literal)
+        if isinstance(schema, Mapping):
+            rules = json.loads(json.dumps(schema, default=dict))
+        else:
+            path = os.fspath(schema)
+            root = read_map(path, "yaml" if detection.by_name(path) == "yaml" else "json")
+            rules = tree.plain(root, tree.parse_literal)
+        compiled = jsonschema_rs.validator_for(
+            rules, validate_formats=True, offline=True, mask="the value"
+        )
     except PipelineError as error:
         raise PipelineError(f"the schema is not valid: {error.flag_text}") from None
+    except jsonschema_rs.ValidationError as error:
+        reason = f" at /{'/'.join(map(str, error.instance_path))}"
+        if "meta-schema" in error.message:
+            reason = ": its $schema is unknown; name draft 4, 6, 7, 2019-09 or 2020-12"
+        elif isinstance(error.kind, jsonschema_rs.ValidationErrorKind.Referencing):
+            reason = f": {error.message}; nothing is ever fetched, so copy that part into $defs"
+        raise PipelineError(one_line(f"the schema is not valid{reason}")) from None
+    except ValueError as error:  # such as too deep a nesting
+        raise PipelineError(one_line(f"the schema is not valid: {error}")) from None
+    return Validator(rules, compiled)
 
 
-def check_schema(validator: Any, out: Collector) -> None:
-    """Checks what a collector has finished. Errors: SourceError, PipelineError."""
-    from jsonschema.exceptions import best_match
-    from referencing.exceptions import Unresolvable
+def record_tree(record: Record, prefix: bytes, is_json: bool, exact: bool) -> Node:
+    """Returns a tree that has a record's value at the path of its key."""
+    kind, text = tree.JSON if is_json else tree.STRING, record.value.decode(errors="replace")
+    node = Node(kind, text, record.file, record.line, record.column)
+    return tree.below(key_names(record.key, prefix, exact), node)
 
-    problems = []
+
+def check_schema(trees: Iterable[Node], options: ReadOptions, problems: Problems) -> list[str]:
+    """Checks the union of some maps, and returns warnings. Errors: SourceError, PipelineError."""
+    validator: Validator = options.schema
+    skipped = len(problems.found)
+    root = Node(MAP, {}, file=0, line=1)
+    copies: set[int] = set()
     try:
-        root = _whole_tree(out)
-        for error in validator.iter_errors(plain(root, parse_literal)):
-            problems.append(_problem(best_match([error]), root, out))
-    except Unresolvable as error:
-        raise PipelineError(
-            f"the schema refers to {error.ref!a}, which it does not contain; "
-            "nothing is ever fetched, so copy that part into $defs"
-        ) from None
-    except RecursionError:
-        raise PipelineError("the source is nested too deeply, or the schema has a loop") from None
-    except OverflowError:
-        raise PipelineError("the source has a number that is too large for the schema") from None
-    if problems:
-        raise SourceError(sorted(problems, key=lambda problem: (problem.source, problem.line)))
-
-
-def _whole_tree(out: Collector) -> Map:
-    """Adds the records that come from no document to the tree of the documents, and returns it.
-
-    Errors: SourceError if the tree would lack a key of the source. A store can hold both db and
-    db/port, but in a tree one replaces the other. That key would be published unchecked.
-    """
-    if out.override:  # what a later layer has replaced has no keys
-        out.layers.replaced.clear()
-    for record in out.contents.records:
-        if record.file not in out.layered_files:
-            text = record.value.decode(errors="replace")
-            names = record.key.removeprefix(out.prefix).split(b"/")
-            is_json = record.file in out.contents.table_files or (
-                out.exact and record.file in out.contents.settings_files
-            )
-            if is_json and out.exact:
-                names = [*map(unescape_name, names)]
-            value = parse_literal(text) if is_json else text
-            entry = Entry("", record.file, record.line, column=0, value=value)
-            out.layers.add(below([*map(os.fsdecode, names)], entry))
-    hidden = [
-        Problem(
-            out.file_names[new.file],
-            new.line,
-            f"{new.name} is also set at {place(out.file_names[old.file], old.line)}, and a schema "
-            "cannot check both; remove one",
+        for node in trees:
+            root.is_document |= node.is_document
+            _graft(root, node, copies, options.override, problems)
+        data = tree.plain(
+            root, lambda text: int(text) if text.isdigit() and len(text) < 20 else _decode(text)
         )
-        for old, new in out.layers.replaced
-        if not out.override or isinstance(old.value, Map) or isinstance(new.value, Map)
-    ]
-    if hidden:
-        raise SourceError(hidden)
-    return out.layers.root
+        for error in () if problems.found[skipped:] else validator.compiled.iter_errors(data):
+            _report(error, root, validator.rules, options.prefix, problems)
+    except RecursionError:
+        raise PipelineError("the source is nested too deeply for a schema") from None
+    except UnicodeError:
+        raise PipelineError("a schema can't check a name that is not UTF-8") from None
+    if found := problems.found[skipped:]:
+        raise SourceError(sorted(found, key=lambda problem: (problem.source, problem.line)))
+    return [*_warnings(validator, root, data)]
 
 
-def _problem(error: Any, root: Map, out: Collector) -> Problem:
-    names = [*map(str, error.absolute_path)]
-    entry = Entry("", file=0, line=0 if names else 1, column=0, value=root)
-    for name in names:
-        if isinstance(entry.value, Map):  # the fields of a table's row have no entries
-            entry = entry.value.entries[name]
-    if error.validator == "additionalProperties" and isinstance(entry.value, Map):
-        extras = (item for item in entry.value.entries.values() if _is_unexpected(item.name, error))
-        entry = next(extras, entry)
-    if error.validator in _ABOUT_NAMES:
-        reason = error.message
-    elif error.validator is None:
-        reason = "it has a part that the schema forbids with `false`"
-    else:
-        reason = f"it breaks the rule {error.validator}: {json.dumps(error.validator_value)}"
-    key = out.prefix.decode(errors="replace") + "/".join(names) or "the top level"
-    source = out.file_names[entry.file] if out.file_names else "<source>"
-    return Problem(
-        source, entry.line, f"{key} does not match the schema: {reason[:_RULE_CHARACTERS_MAX]}"
+def _graft(into: Node, new: Node, copies: set[int], override: bool, problems: Problems) -> None:
+    """Adds the entries of a map. `copies` has the IDs of the maps that may be changed.
+
+    A store can hold both db and db/port, but in a tree one would replace the other. That key would
+    be published unchecked, so it is a problem.
+    """
+    for name, node in new.value.items():
+        old = into.value.setdefault(name, node)
+        if old is node:
+            continue
+        if old.kind is MAP and node.kind is MAP:
+            if id(old) not in copies:
+                old = into.value[name] = replace(old, value=dict(old.value))
+                copies.add(id(old))
+            _graft(old, node, copies, override, problems)
+        elif not override or MAP in (old.kind, node.kind):
+            reason = f"{name} is also set at {problems.place(old)}, and a schema cannot check both"
+            problems.add_at(node, f"{reason}; remove one")
+        elif node.file >= old.file:
+            into.value[name] = node
+
+
+def _finite(text: str) -> int | float:
+    """The library would take infinity for null."""
+    number: int | float = tree.parse_literal(text)
+    if number in (math.inf, -math.inf):
+        raise PipelineError("the source has a number that is too large for the schema")
+    return number
+
+
+_decode = json.JSONDecoder(parse_int=_finite, parse_float=_finite).decode
+
+
+def _report(error: Any, root: Node, rules: Any, prefix: bytes, problems: Problems) -> None:
+    names = [*map(str, error.instance_path)]
+    keyword = error.kind.name
+    is_about_names = keyword in ("additionalProperties", "unevaluatedProperties")
+    node = root
+    for name in names + error.kind.unexpected[:1] if is_about_names else names:
+        if node.kind is MAP or node.kind is LIST:  # the fields of a table's row have no nodes
+            node = node.value[name if node.kind is MAP else int(name)]
+    reason = error.message  # it masks the value
+    if not (is_about_names or keyword in ("required", "falseSchema")):
+        try:
+            for step in error.schema_path:
+                rules = rules[step]
+            reason = f"it breaks the rule {keyword}: {json.dumps(rules)}"
+        except (LookupError, TypeError):  # the rule is in a part that has its own $id
+            reason = f"it breaks the rule {keyword}"
+    key = prefix.decode(errors="replace") + "/".join(names) or "the top level"
+    problems.add_at(node, f"{key} does not match the schema: {reason[:_RULE_CHARACTERS_MAX]}")
+
+
+def _warnings(validator: Validator, root: Node, data: dict[str, Any]) -> Iterator[str]:
+    """Says what the schema has left unchecked, because it accepts whatever it does not describe."""
+    from jsonschema_rs import Draft202012, known_formats
+
+    rules = validator.rules
+    described = rules.get("properties", {})
+    absent = [name for name in described if name not in data]
+    others = [name for name in data if name not in described]
+    has_more_rules = any(rules.get(keyword, True) is not True for keyword in _FOR_OTHER_NAMES)
+    if data and not _has_matched(validator, root, data):
+        yield (
+            f"the schema matched no value, so nothing was checked. The source's top level has "
+            f"{_first([*data])}; a folder's schema starts with the names of its files"
+        )
+    elif absent and others and not root.is_document and not has_more_rules:
+        yield (
+            f"the schema's rules for {_first(absent)} matched nothing, and it has none for "
+            f"{_first(others)}"
+        )
+    formats = re.findall(r'"format": "([^"]*)"', json.dumps(rules))
+    if unknown := sorted(set(formats).difference(known_formats(Draft202012))):
+        yield f"the schema's `format` is ignored for {_first(unknown)}, so use `pattern`"
+
+
+def _has_matched(validator: Validator, root: Node, data: dict[str, Any]) -> bool:
+    """Returns whether a rule has reached something other than a map, or would refuse other names.
+
+    `type: object` and `properties` run on the top level of any source, so they show nothing.
+    """
+    maps = set()
+    pending = [("", root)]
+    for pointer, node in pending:
+        if len(pending) + len(node.value if node.kind is MAP else ()) > _TRACED_VALUES_MAX:
+            return True
+        if node.kind is MAP:
+            maps.add(pointer)
+            for name, child in node.value.items():
+                pending.append((f"{pointer}/{name.replace('~', '~0').replace('/', '~1')}", child))
+    return validator.rules.get("additionalProperties") is False or any(
+        unit["instanceLocation"] not in maps
+        or (unit["valid"] and unit["evaluationPath"].endswith(("/required", "/const", "/enum")))
+        for unit in validator.compiled.evaluate(data).list()["details"]
     )
 
 
-def _is_unexpected(name: str, error: Any) -> bool:
-    if name in error.schema.get("properties", ()):
-        return False
-    patterns = error.schema.get("patternProperties", ())
-    return not any(re.search(pattern, name) for pattern in patterns)
+def _first(names: list[str]) -> str:
+    text = one_line(", ".join(names[:_NAMES_MAX]))
+    return f"{text} and {len(names) - _NAMES_MAX:,} more" if len(names) > _NAMES_MAX else text

@@ -93,10 +93,10 @@
   new_arguments: c/d
   expected: {a/b/0: x}
 
-- advice: only .kvnode.yml in the source's own folder
+- advice: rename this file
   files: {c/a.yml: "b: [x]", c/.kvnode.yaml: "lists: numbered"}
   arguments: c
-  status: 0
+  status: 6
   repair: mv c/.kvnode.yaml c/.kvnode.yml
   expected: {a/b/0: x}
 
@@ -130,10 +130,10 @@
   new_arguments: a --format yaml
   expected: {b: x}
 
-- advice: check its name or --format
+- advice: check the file's name or --format
   files: {a.properties: "b:\n  c: x"}
   arguments: a.properties
-  status: 0
+  status: 3
   new_arguments: a.properties --format yaml
   expected: {b/c: x}
 
@@ -154,14 +154,14 @@
 - advice: write true, false or a decimal number, or put it in quotes
   files: {a.yml: "b: yes\nc: 0644"}
   arguments: a.yml --exact
-  status: 0
+  status: 3
   repair: sed -i 's/yes/true/; s/0644/"&"/' a.yml
   expected: {b: "true", c: '"0644"'}
 
 - advice: is read later; name the files in order
   files: {a.yml: "d: x", a-prod.yml: "d: z"}
   arguments: a-prod.yml a.yml --override
-  status: 0
+  status: 3
   new_arguments: a.yml a-prod.yml --override
   expected: {d: z}
 
@@ -175,7 +175,7 @@
 - advice: remove that character
   files: {a.env: "c\u200b=x"}
   arguments: a.env
-  status: 0
+  status: 3
   repair: echo c=x > a.env
   expected: {c: x}
 
@@ -189,7 +189,7 @@
 - advice: it takes paths below a source folder
   files: {c/a.env: d=x, c/b.env: d=x}
   arguments: c --ignore c/b.env
-  status: 0
+  status: 128
   new_arguments: c --ignore b.env
   expected: {a/d: x}
 
@@ -264,3 +264,39 @@
   status: 0
   repair: sed -i s/format/pattern/ s.yml
   expected: {d: x}
+
+- advice: --encoding windows-1252
+  files: {}
+  prepare: printf 'd=\200' > a.env
+  arguments: a.env
+  status: 3
+  new_arguments: a.env --encoding windows-1252
+  expected: {d: €}
+
+- advice: --key-template '{key}' --value-field value
+  files: {a.csv: "key,value\nport,80"}
+  arguments: a.csv
+  status: 3
+  new_arguments: a.csv --key-template {key} --value-field value
+  expected: {port: "80"}
+
+- advice: the name of a Spring profile
+  files: {a.yml: "d: x\n---\nspring.profiles: docker\nd: z"}
+  arguments: a.yml --override
+  status: 3
+  new_arguments: a.yml --override --documents docker
+  expected: {d: z, spring.profiles: docker}
+
+- advice: which may be empty
+  files: {c/d/a.yml: "b: x", c/.kvnode.yml: "lists: numbered"}
+  arguments: c/d
+  status: 6
+  repair: touch c/d/.kvnode.yml
+  expected: {a/b: x}
+
+- advice: put the value in single quotes
+  files: {a.env: "d=${x}"}
+  arguments: a.env
+  status: 3
+  repair: echo "d='\${x}'" > a.env
+  expected: {d: "${x}"}

@@ -46,8 +46,8 @@ TEMPLATE = "--key-template {sku}"
         ("x", "1\n", "c --strip-newline", 128, "--format files", {"x": "1"}),
         ("x.env", "a=1\na=2", "c", 3, "--override", {"x/a": "2"}),
         ("x", "Salted__", "c --format files", 6, "--allow-encrypted", {"x": "Salted__"}),
-        ("x.env", "a=ENC(1)", "c", 0, "--allow-encrypted", {"x/a": "ENC(1)"}),
-        ("x.json", RECORD, "c", 0, "--format jsonl", {"a": "1"}),
+        ("x.env", "a=ENC(1)", "c", 3, "--allow-encrypted", {"x/a": "ENC(1)"}),
+        ("x.json", RECORD, "c", 3, "--format jsonl", {"a": "1"}),
         ("x.env", "a=1", "c --max-rate 99", 128, "--no-atomic", {"x/a": "1"}),
     ],
 )
@@ -84,7 +84,7 @@ def test_a_flag(
         ("x.yml", "a: [1]\na: [2]", 3, "move all items", "a: [1, 2]", "[1,2]"),
         ("x.yml", "a: {{b}}", 3, "the rendered file", "a: 1", "1"),
         ("x.yml", "a: {{b}}", 3, "add quotes", "a: '{{b}}'", "{{b}}"),
-        ("x.env", "a=é".encode("utf-16"), 3, "as UTF-8", "a=é", "é"),
+        ("x.env", "a=é".encode("cp1252"), 3, "as UTF-8", "a=é", "é"),
         ("x.env", 'a="1', 3, "the quotes", 'a="1"', "1"),
         ("x.properties", r"a=c:\users", 3, r"as \\", r"a=c:\\users", r"c:\users"),
     ],
@@ -103,12 +103,12 @@ def test_an_edit(
     ("text", "status", "advice", "edited", "fields"),
     [
         ("sku\na\nsku", 3, "remove it", "sku\na", {}),
-        ("title\nsku\na", 3, "must be the first row", "sku\na", {}),
+        ("a,title\nsku\na", 3, "only its first cell", "title\nsku\na", {}),
         ("sku,b\na,1,2", 3, "in quotes", 'sku,b\na,"1,2"', {"b": "1,2"}),
         ('sku,b\na,"1"2"', 3, 'written ""', 'sku,b\na,"1""2"', {"b": '1"2'}),
         ("sku,\na,1", 3, "name it in the header", "sku,b\na,1", {"b": "1"}),
         ("sku,b,b\na,1,2", 3, "rename them", "sku,b,c\na,1,2", {"b": "1", "c": "2"}),
-        ('sku\tb\na\t"\n\t"', 0, "as CSV", 'sku,b\na,"\n\t"', {"b": "\n\t"}),
+        ('sku\tb\na\t"\n\t"', 3, "as CSV", 'sku,b\na,"\n\t"', {"b": "\n\t"}),
         ('{"sku":"a","sku":"b"}', 3, "remove one", '{"sku":"a"}', {}),
         ('{"sku":["a"]}', 3, "must be text", '{"sku":"a"}', {}),
         ('{"sku":"a","b":NaN}', 3, "write null", '{"sku":"a","b":null}', {"b": None}),
@@ -181,16 +181,16 @@ def test_the_safeguards(store: StoreUnderTest) -> None:
 def test_the_suggested_template(
     store: StoreUnderTest, name: str, text: str, keys: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.pipeline.formats.tables._BLOCK_BYTES", 1)
+    monkeypatch.setattr("kvnode.pipeline.source.decoding.text._START_CHARACTERS", 1)
     write_files(".", {name: text})
-    [advice] = re.findall("--key-template '.*'(?=;)", store.refused(f"import {name}", 3))
+    [advice] = re.findall(
+        "--key-template '.*'(?: --value-field value)?(?=;)", store.refused(f"import {name}", 3)
+    )
     store.run(f"import {name} {advice}")
     assert [*store.contents()] == keys
 
 
-@pytest.mark.parametrize(
-    "text", ["1,Ann\n2,Bob", "x,-3.5\ny,4", "2027-01-05,x\n2027-01-06,y", "Title\na,b\n1,2"]
-)
+@pytest.mark.parametrize("text", ["1,Ann\n2,Bob", "x,-3.5\ny,4", "2027-01-05,x\n2027-01-06,y"])
 def test_no_template_is_suggested_without_a_header(store: StoreUnderTest, text: str) -> None:
     printed = store.refused("import --format csv", 3, stdin=text)
     assert "must be the header" in printed and "as in" not in printed
@@ -199,7 +199,7 @@ def test_no_template_is_suggested_without_a_header(store: StoreUnderTest, text: 
 def test_no_advice_beyond_the_evidence(
     store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.pipeline.formats.table_hints._SAMPLE_ROWS", 2)
+    monkeypatch.setattr("kvnode.pipeline.source.parsing.table_hints._SAMPLE_ROWS", 2)
     assert "checked only" not in store.refused("import", 6, stdin="a,b\n1,\n2,")
     assert "the first 2 rows" in store.refused("import", 6, stdin="a,b\n1,\n2,\n2,")
     assert "row number" in store.refused("import", 6, stdin="a,b\n1,\n1,2")
@@ -221,7 +221,7 @@ def test_no_advice_beyond_the_evidence(
 def test_binary_data_is_not_taken_for_text(store: StoreUnderTest, start: bytes, kind: str) -> None:
     printed = store.refused(f"import {TEMPLATE} --on-error skip", 3, stdin=start)
     assert kind in printed and "iconv" not in printed
-    store.run(f"import {TEMPLATE}", stdin="PAR1,sku\n\0\1,a")
+    store.run(f"import {TEMPLATE}", stdin="PAR1,sku\n\1,a")
 
 
 def test_a_table_comes_back(store: StoreUnderTest) -> None:

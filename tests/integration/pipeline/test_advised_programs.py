@@ -77,14 +77,6 @@ def test_a_part_with_its_rows_inside_a_document(store: StoreUnderTest) -> None:
     assert store.contents() == {"1": '{"sku":"1"}', "007": ROW}
 
 
-def test_iconv(store: StoreUnderTest) -> None:
-    Path("a").write_bytes(b"sku\n\xe9")
-    assert "iconv" in store.refused(f"import a {TEMPLATE}", 3)
-    shell("iconv -f WINDOWS-1252 -t UTF-8 a > new")
-    store.run(f"import new {TEMPLATE}")
-    assert store.contents() == {"é": '{"sku":"é"}'}
-
-
 @pytest.mark.parametrize(
     ("name", "text", "size"),
     [("a.jsonl", b'{"key": "a", "value": "1"}', 10 << 20), ("a.yml", b"a: 1", 0)],

@@ -425,7 +425,7 @@ def test_only_a_later_empty_layer_blocks_and_only_a_change(store: StoreUnderTest
 @on_one_store
 @pytest.mark.parametrize(
     ("name", "text"),
-    [("a.yml", "a: ["), ("a.yml", "- a"), ("a.env", "a=2".encode("utf-16")), ("a.json", "<html>")],
+    [("a.yml", "a: ["), ("a.yml", "- a"), ("a.env", "a")],
 )
 def test_a_skipped_layer_is_empty(store: StoreUnderTest, name: str, text: str | bytes) -> None:
     write_files(".", {"base.csv": "sku\na", name: text})

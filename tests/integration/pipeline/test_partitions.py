@@ -69,10 +69,8 @@ def test_a_column_that_is_only_in_the_name_of_a_folder(
 ) -> None:
     write_files("t", {path: text, "region=us/empty.jsonl": ""})
     for source in "t", f"t/{path}":
-        printed = store.run(f"import {source} --key-template {{sku}}")
-        assert re.findall(r"Warning: .* a folder's name \((.*?)\)", printed) == (
-            [lost] if lost else []
-        )
+        printed = store.run(f"import {source} --key-template {{sku}}", 3 if lost else 0)
+        assert re.findall(r"a folder's name \((.*?)\)", printed) == ([lost] if lost else [])
 
 
 @pytest.mark.clients
@@ -102,7 +100,7 @@ def test_the_conversion(store: StoreUnderTest, extension: str, part: str, fields
     write_files("t/region=eu/shop=01", JOB_FILES)
     template = "--key-template {region}/{shop}/{sku}"
     [command] = {*re.findall("`(duckdb .*)`", store.refused(f"import t {template}", 3))}
-    assert command in store.run("validate t --key-template {sku}")
+    assert command in store.run("validate t --key-template {sku}", 3)
     subprocess.run(command.replace("FOLDER", "t"), shell=True, check=True, timeout=100)
     [output] = re.findall(r"table\.\w+", command)
     assert "Warning" not in store.run(f"import {output} {template}")

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode import delete, pipeline, put
 from kvnode.pipeline import ConflictError, spool
-from kvnode.pipeline.source import collector
+from kvnode.pipeline.source.records import sorter
 from tests.integration.pipeline.losses import Loss, losing
 from tests.integration.pipeline.store import StoreUnderTest, on_one_store
 
@@ -117,7 +117,7 @@ def test_random_histories_against_a_model(
     store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The model undoes the chosen revisions one by one, the newest first."""
-    monkeypatch.setattr(collector, "PIPELINE_RUN_BYTES", 500)
+    monkeypatch.setattr(sorter, "PIPELINE_RUN_BYTES", 500)
     monkeypatch.setattr(spool, "PIPELINE_PAGE_BYTES", 60)
     rng, outcomes = random.Random(1), set()
     for turn in range(30):

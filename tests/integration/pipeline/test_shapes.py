@@ -11,7 +11,6 @@ import yaml
 
 from kvnode.pipeline import Files, SourceError
 from kvnode.pipeline.formats.document_writer import encode_document
-from kvnode.pipeline.source.collector import Record
 from tests.integration.pipeline.store import StoreUnderTest, on_one_store
 from tests.support.files.pipeline_sources import pairs, read, read_text, write_files
 
@@ -204,13 +203,11 @@ def test_an_export_gives_lists_back(store: StoreUnderTest, format: str) -> None:
 def test_an_export_gives_plain_values_their_types(format: str, lists: str) -> None:
     typed = {text: json.loads(text) for text in ("true", "false", "null", "{}", "0", "-2", "0.5")}
     texts = {text: text for text in ("1.10", "089", "-0", "1e3", "n", "off", "9" * 16, "1_0")}
-    records = [Record(b"k" + text.encode(), text.encode(), 0, 0, 0) for text in typed | texts]
-    document = encode_document(records, b"", format, lists).decode()
+    records = {b"k" + text.encode(): text.encode() for text in typed | texts}
+    document = encode_document(records.items(), b"", format, lists).decode()
     assert list(yaml.safe_load(document).values()) == list((typed | texts).values())
     assert not any(f": {text}\n" in document for text in texts)
-    assert pairs(read_text(document, f"a.{format}")) == {
-        record.key: record.value for record in records
-    }
+    assert pairs(read_text(document, f"a.{format}")) == records
 
 
 @pytest.mark.parametrize("lists", ["json", "padded"])

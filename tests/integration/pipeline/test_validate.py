@@ -71,7 +71,7 @@ def test_the_schema_sees_the_whole_source() -> None:
     assert problems(Files("c", format="files", ignore="*.env"), schema=each)[0].startswith(
         "c/a.yml:2: a.yml/port"
     )
-    assert "'port' is a required" in problems({}, schema=SCHEMA)[0]
+    assert '"port" is a required' in problems({}, schema=SCHEMA)[0]
 
 
 @pytest.mark.parametrize(
@@ -129,7 +129,7 @@ def test_the_syntax_of_whole_files() -> None:
             "g.yaml": "a: 1\na: 2",
         },
     )
-    assert [problem.split(": ")[0] for problem in problems(Files("c", format="files"))] == [
+    assert sorted(problem.split(": ")[0] for problem in problems(Files("c", format="files"))) == [
         "c/a.json:2",
         "c/c.toml:1",
         "c/e.env:2",
@@ -254,7 +254,9 @@ def test_tag_directives_are_bounded(head: str) -> None:
 
 
 def test_a_long_path_is_not_repeated_without_bound() -> None:
-    write_files("c" + f"/{'d' * 250}" * 3, {"a.properties": "a\n" * 20_000})
+    write_files(
+        "c" + f"/{'d' * 250}" * 4, {"a.properties": "".join(f"{n}\n" for n in range(40_000)) + "0"}
+    )
     found = problems("c")
     assert max(map(len, found)) < 2000 and any("too large" in problem for problem in found)
 
@@ -302,3 +304,68 @@ def test_a_file_cannot_forge_a_line_of_the_log(store: StoreUnderTest, flags: str
     assert all(
         line.isprintable() and not line.strip().startswith("::") for line in printed.split("\n")
     )
+
+
+@pytest.mark.parametrize(
+    ("schema", "value", "is_valid"),
+    [
+        (
+            {"$schema": "https://json-schema.org/draft-07/schema#", "dependencies": {"a": ["b"]}},
+            1,
+            False,
+        ),
+        ({"properties": {"a": {"multipleOf": 0.01}}}, 19.99, True),
+        ({"properties": {"a": {"multipleOf": 0.01}}}, 19.995, False),
+        ({"properties": {"a": {"pattern": "^[a-z]+$"}}}, "secret\n", False),
+        ({"properties": {"a": {"unevaluatedItems": False}}}, ["secret"], False),
+        ({"properties": {"a": {"anyOf": [{"const": 1}, False]}}}, "secret", False),
+        ({"properties": {"a": False}}, "secret", False),
+    ],
+)
+def test_the_verdicts_of_json_schema(schema: dict, value: object, is_valid: bool) -> None:
+    found = problems({"a": value, "z": 1}, schema=schema)
+    assert (not found) == is_valid and "secret" not in str(found)
+
+
+def test_an_unknown_dialect_is_an_error() -> None:
+    with pytest.raises(PipelineError, match=r"\$schema is unknown"):
+        pipeline.validate({"a": 1}, schema={"$schema": "http://127.0.0.1:1/schema"})
+
+
+@pytest.mark.parametrize(
+    ("name", "frame", "item"),
+    [("a.json", '{"a": [%s]}', '","'), ("a.toml", "a = [%s]", '","'), ("a.yml", "a: [%s]", "0")],
+)
+def test_the_limit_on_values(
+    name: str, frame: str, item: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.pipeline.formats.tree.VALUES_MAX", 100)
+    write_files(
+        ".", {name: frame % ",".join([item] * 99), f"2{name}": frame % ",".join([item] * 101)}
+    )
+    assert not problems(name) and "values; split it" in problems(f"2{name}")[0]
+
+
+def test_the_limit_on_dotted_names(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvnode.pipeline.formats.toml_files._DOTTED_TABLES_MAX", 6)
+    text = "a.b.c.d = 1.5\na.b.c.e = 1\n[b.b.c.d]\n"
+    write_files(".", {"a.toml": text, "b.toml": text + "c.d = 1"})
+    assert not problems("a.toml") and "tables; split it" in problems("b.toml")[0]
+
+
+@on_one_store
+@pytest.mark.parametrize(
+    ("format", "key", "value"),
+    [
+        ("env", "a", b"\xe4"),
+        ("yaml", "a\u200b", b""),
+        ("json", "a\xa0", b""),
+        ("files", ".kvnode.yaml", b""),
+    ],
+)
+def test_an_export_writes_nothing_that_an_import_refuses(
+    store: StoreUnderTest, format: str, key: str, value: bytes
+) -> None:
+    store.client.put(f"/p/{key}", value)
+    assert "export JSONL" in store.refused(f"export --prefix /p --format {format} -o out")
+    assert not Path("out").exists()

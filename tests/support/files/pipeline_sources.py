@@ -7,8 +7,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
-from kvnode.pipeline.source.collector import Collector, SourceContents
-from kvnode.pipeline.source.files import Files, read_files
+from kvnode.pipeline.source.contents import SourceContents
+from kvnode.pipeline.source.options import Files, ReadOptions
+from kvnode.pipeline.source.stages import Stages
 from tests.support import paths
 
 DATA = paths.DATA / "pipeline"
@@ -23,11 +24,11 @@ def write_files(folder: str | Path, files: dict[str, str | bytes]) -> None:
 
 def read(files: Files, prefix: bytes = b"", override: bool = False) -> SourceContents:
     """Returns the valid records, and the problems of the others."""
-    collector = Collector(
-        prefix, override=override, skip_invalid=True, record_bytes_max=REQUEST_BYTES_DEFAULT
+    stages = Stages(
+        ReadOptions(prefix, REQUEST_BYTES_DEFAULT, override=override, skip_invalid=True)
     )
-    read_files(files, collector)
-    return collector.finish()
+    stages.read_files(files)
+    return stages.finish()
 
 
 def read_text(

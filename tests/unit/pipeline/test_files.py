@@ -11,7 +11,11 @@ from pathlib import Path
 import pytest
 
 from kvnode.pipeline import Files, SourceError, spool
-from kvnode.pipeline.source import collector
+from kvnode.pipeline.formats.reading import Row
+from kvnode.pipeline.source.contents import Record
+from kvnode.pipeline.source.options import ReadOptions
+from kvnode.pipeline.source.records import sorter
+from kvnode.pipeline.source.stages import Stages
 from tests.support.files.pipeline_sources import pairs, read, read_text, write_files
 
 
@@ -140,18 +144,16 @@ def test_what_cannot_be_read_is_never_skipped(
 
 @pytest.mark.parametrize("override", [False, True])
 def test_sorting_through_temporary_files(override: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(collector, "PIPELINE_RUN_BYTES", 20_000)
+    monkeypatch.setattr(sorter, "PIPELINE_RUN_BYTES", 20_000)
     monkeypatch.setattr(spool, "PIPELINE_PAGE_BYTES", 200)
     monkeypatch.setattr(spool, "PIPELINE_SPOOL_BYTES", 1000)
     rng = random.Random(1)
     given = [
         (b"%d" % rng.randrange(1500), rng.randbytes(rng.choice([1, 9, 500]))) for _ in range(2000)
     ]
-    out = collector.Collector(b"", override=override, skip_invalid=True)
-    out.begin("s")
-    for key, value in given:
-        out.add(key, value)
-    contents = out.finish()
+    stages = Stages(ReadOptions(b"", 1000, override=override, skip_invalid=True))
+    stages.read_rows("s", (Row(key, value, line=1) for key, value in given))
+    contents = stages.finish()
     expected = sorted(dict(given if override else reversed(given)).items())
     assert [(record.key, record.value) for record in contents.records] == expected
     assert len(contents.problems) == (0 if override else len(given) - len(expected))
@@ -163,13 +165,12 @@ def test_sorting_through_temporary_files(override: bool, monkeypatch: pytest.Mon
 def test_runs_are_merged_only_if_they_overlap(
     keys: str, merges: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(collector, "PIPELINE_RUN_BYTES", 1500)  # two records
+    monkeypatch.setattr(sorter, "PIPELINE_RUN_BYTES", 1500)  # two records
     phases = set()
-    out = collector.Collector(b"", lambda phase, *_: phases.add(phase), override=True)
-    out.begin("s")
+    out = sorter.RecordSorter(lambda phase, *_: phases.add(phase), lambda _, later: later)
     for key in keys:
-        out.add(key.encode(), bytes(1000))
-    assert [record.key.decode() for record in out.finish().records] == sorted(set(keys))
+        out.add([Record(key.encode(), bytes(1000), 0, 0, 0)], 1001)
+    assert [record.key.decode() for record in out.finish()] == sorted(set(keys))
     assert ("sorting" in phases) == merges
 
 
@@ -205,9 +206,10 @@ def test_a_file_that_is_not_really_there(
     assert pairs(read(Files(tmp_path, format="files", allow_encrypted=True)))
 
 
-@pytest.mark.parametrize("text", ["a=1\n\x9a\0\xf1", "a=1\n<<<<<<< HEAD\nb=1\n=======\nb=2"])
-def test_junk_is_not_a_properties_file(text: str) -> None:
-    contents = read_text(text, "a.properties")
+def test_junk_is_not_a_properties_file() -> None:
+    with pytest.raises(SourceError, match=r":2: .*binary data"):
+        read_text("a=1\n\x9a\0\xf1", "a.properties")
+    contents = read_text("a=1\n<<<<<<< HEAD\nb=1\n=======\nb=2", "a.properties")
     assert [problem.line for problem in contents.problems] == [2] and not pairs(contents)
 
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.pipeline import Files, validate
+from kvnode.pipeline import Files, SourceError, validate
 from tests.support.files.pipeline_sources import pairs, read, read_text, write_files
 
 BOM = "\ufeff"
@@ -41,7 +41,6 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ("a.env", f'A=1\n{BOM}B="2\n{BOM}C=3"', {"A": "1", "B": f"2\n{BOM}C=3"}),
         ("a.env", f"A=1\n{BOM}B='2\n{BOM}C=3'", {"A": "1", "B": f"2\n{BOM}C=3"}),
         ("a.properties", f"A=1\\\n{BOM}B=2", {"A": f"1{BOM}B=2"}),
-        ("a.properties", b"A=\xe4\n\xef\xbb\xbfB=2", {"A": "ä", "B": "2"}),
     ],
 )
 def test_a_byte_order_mark_is_skipped_outside_values(
@@ -83,54 +82,40 @@ def test_a_byte_order_mark_hides_no_profile_and_no_merge_conflict() -> None:
         ("a.env", "A=1\nB\u200b=secret", "200B"),
         ("a.env", f"A=1\nexport {BOM}B=secret", "FEFF"),
         ("a.properties", "a=1\n\u2060b=secret", "2060"),
-        ("a.properties", "a=1\n\\uFEFFb=secret", "FEFF"),
         ("a.properties", f"a=1\nb\\\n{BOM}c=secret", "FEFF"),
-        ("a.properties", b"a=1\nb\xadc=secret", "00AD"),
+        ("a.properties", "a=1\nb\xadc=secret", "00AD"),
         ("a.yml", f"a: 1\nb{BOM}: secret", "FEFF"),
         ("a.yml", "a: 1\nb\u200e: {c: secret, d: secret}", "200E"),
         ("a.yml", "a: 1\nb: [{c\u200b: secret}]", "200B"),
-        ("a.json", '{"a": 1,\n"b\\u202e": "secret"}', "202E"),
+        ("a.json", '{"a": 1,\n"b\u202e": "secret"}', "202E"),
         ("a.toml", 'a = 1\n"b\U000e0041" = "secret"', "E0041"),
         ("a.yml", "a:\n\xa0\xa0b: secret", "00A0"),
         ("a.properties", "a=1\nb\xa0= secret", "00A0"),
         ("a.json", '{"a": 1,\n"b\u3000": "secret"}', "3000"),
-        ("a.env", b"A=1\n" + "B=secret".encode("utf-16-le"), "0000"),
     ],
 )
-def test_an_invisible_character_in_a_name_gets_a_warning(
-    name: str, text: str | bytes, code: str, override: bool
+def test_an_invisible_character_in_a_name_is_refused(
+    name: str, text: str, code: str, override: bool
 ) -> None:
-    write_files(".", {name: text})
-    found = validate(name, override=override)
-    [warning] = found.warnings
-    assert warning.startswith(f"{name}:2: ") and f"U+{code}" in warning
-    assert warning.isascii() and "secret" not in warning and found.keys >= 2
+    contents = read_text(text, name, override=override)
+    [problem] = map(str, contents.problems)
+    assert problem.startswith(f"{name}:2: ") and f"U+{code}" in problem
+    assert problem.isascii() and "secret" not in problem and not pairs(contents)
 
 
-def test_a_byte_order_mark_that_indents_yaml_gets_a_warning() -> None:
-    contents = read_text(f"a:\n{BOM}b: 1", "a.yml")
-    [warning] = contents.warnings
-    assert [*pairs(contents)] == [b"a/b"] and warning.startswith("a.yml:2: ")
-    assert not read_text(f"a:\n{BOM}# c\n{BOM}\nb: 1", "a.yml").warnings
+def test_an_escape_is_visible_and_therefore_meant() -> None:
+    assert pairs(read_text('{"a\\u200b": "\xa0"}', "a.json")) == {"a\u200b".encode(): b"\xc2\xa0"}
 
 
-def test_the_name_of_a_null_that_removes_nothing_gets_a_warning() -> None:
-    write_files(".", {"a.yml": "token: dev", "b.yml": "token\u200b: null"})
-    [warning] = validate(["a.yml", "b.yml"], override=True).warnings
-    assert warning.startswith("b.yml:1: ") and "U+200B" in warning
+def test_a_byte_order_mark_before_a_comment_indents_nothing() -> None:
+    assert not read_text(f"a:\n{BOM}# c\n{BOM}\nb: 1", "a.yml").problems
 
 
-def test_a_file_name_gets_a_warning_if_it_enters_the_keys() -> None:
+def test_a_file_name_is_refused_if_it_enters_the_keys() -> None:
     write_files("c", {"db\u200b.env": "A=1"})
-    [warning] = validate("c").warnings
-    assert "U+200B" in warning
-    assert not validate(Files("c", file_names=False)).warnings
-
-
-def test_each_character_gets_one_line() -> None:
-    found = validate({"s": {"a\u200b": 1, "b\u200b": 1, "c\u2060\u00ad": 1}})
-    first, second = found.warnings
-    assert "and 1 more" in first and "U+200B" in first and "U+2060, U+00AD" in second
+    with pytest.raises(SourceError, match=r"U\+200B"):
+        validate("c")
+    assert validate(Files("c", file_names=False)).keys == 1
 
 
 @pytest.mark.parametrize(
@@ -149,8 +134,8 @@ def test_each_character_gets_one_line() -> None:
     ],
     ids=ascii,
 )
-def test_a_joiner_that_joins_nothing_gets_a_warning(name: str) -> None:
-    assert validate({name: {"a": 1}}).warnings
+def test_a_joiner_that_joins_nothing_is_refused(name: str) -> None:
+    assert read_text(f"{name}=1", "a.env").problems
 
 
 @pytest.mark.parametrize(
@@ -172,10 +157,13 @@ def test_a_joiner_that_joins_nothing_gets_a_warning(name: str) -> None:
     ],
     ids=ascii,
 )
-def test_what_a_script_or_an_emoji_needs_gets_no_warning(name: str) -> None:
-    write_files("c", {"a.json": json.dumps({name: "a\u200bb"}), "b.env": f"{name}=a\u200bb"})
+def test_what_a_script_or_an_emoji_needs_is_accepted(name: str) -> None:
+    write_files(
+        "c",
+        {"a.json": json.dumps({name: "a\u200bb"}, ensure_ascii=False), "b.env": f"{name}=a\u200bb"},
+    )
     assert not validate("c").warnings
 
 
-def test_a_space_between_words_gets_no_warning() -> None:
-    assert not validate({"s": {"a\xa0b": 1, "姓\u3000名": 1, "c\td": 1, " e\n": 1}}).warnings
+def test_a_space_between_words_is_accepted() -> None:
+    assert not read_text('{"a\xa0b": 1, "姓\u3000名": 1, " e\\n": 1}', "a.json").problems

@@ -175,3 +175,92 @@ def test_a_schema_sees_the_nulls_that_become_keys() -> None:
     with pytest.raises(SourceError, match="b does not match"):
         whole_files = Files("a", "b", format="files")
         validate(whole_files, schema={"additionalProperties": rules}, override=True)
+
+
+# --- by the final key -----------------------------------------------------------------------------
+
+RECORD = '{"key": "db/pw", "value": "x"}'
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({"a.yml": "db: {pw: x}", "b.yml": "db/pw: null"}, {}),
+        ({"a.yml": "db/pw: x", "b.yml": "db: null"}, {}),
+        ({"a.yml": "db/pw: x", "b.yml": "db: off"}, {"db": "off"}),
+        ({"a.yml": "db: off", "b.env": "db/pw=x"}, {"db/pw": "x"}),
+        ({"a.yml": "db: off", "b.yml": "db/pw: null"}, {"db": "off"}),
+        ({"a.env": "PW=x", "b.yml": "PW: null"}, {}),
+        ({"a.ini": "[db]\npw=x", "b.json": '{"db/pw": null}'}, {}),
+        ({"a.jsonl": RECORD, "b.yml": "db/pw: null"}, {}),
+        ({"a.jsonl": RECORD, "b.yml": "db: [a]"}, {"db/0": "a"}),
+        ({"a.yml": "b: 1", "b.yml": "db: null", "c.jsonl": RECORD}, {"b": "1", "db/pw": "x"}),
+        ({"a.yml": "a: 1\na/b: 2", "b.yml": "a: 3"}, {"a": "3", "a/b": "2"}),
+        ({"a.yml": "r: {/a: 1}", "b.yml": "r: {/a/b: 2}"}, {"r//a": "1", "r//a/b": "2"}),
+        (
+            {"a.yml": "l: [a, b]", "b.yml": "l/0: c\nl/2/d: e"},
+            {"l/0": "c", "l/1": "b", "l/2/d": "e"},
+        ),
+        ({"a.yml": "l: [a, b]", "b.yml": "l/1: null"}, {"l/0": "a"}),
+    ],
+)
+def test_layers_merge_by_the_final_key(files: dict, expected: dict[str, str]) -> None:
+    write_files(".", files)
+    assert merged(*files, lists="numbered") == expected
+
+
+@pytest.mark.parametrize("name", ["/db/pw", "/p/db/pw", "/p/db"])
+def test_a_null_may_have_the_prefix(name: str) -> None:
+    write_files(".", {"a.yml": "db: {pw: x}", "b.yml": f"{name}: null"})
+    assert not pairs(read(Files("a.yml", "b.yml"), b"/p/", override=True))
+
+
+def test_a_file_in_a_folder_patches_only_its_own_rows() -> None:
+    write_files(".", {"a.jsonl": RECORD, "c/db.yml": "pw: null", "c/web.yml": "a: null"})
+    assert merged("a.jsonl", "c") == {"web/a": "null"}
+
+
+def test_a_layer_leaves_no_gap_in_a_list() -> None:
+    write_files(".", {"a.yml": "l: [a, b]", "b.yml": "\nl/0: null"})
+    with pytest.raises(SourceError, match=r"b\.yml:2: .* gap"):
+        merged("a.yml", "b.yml", lists="numbered")
+
+
+@pytest.mark.parametrize("exact", [False, True])
+def test_the_lists_of_the_merged_source(exact: bool) -> None:
+    write_files(".", {"a.yml": "l: [a, b, c]\ngone: [a]", "b.yml": "l: [[], [d]]\ngone: null"})
+    contents = read(Files("a.yml", "b.yml", lists="numbered", exact=exact), b"/p/", override=True)
+    assert contents.lists == {b"/p/l": 2, b"/p/l/0": 0, b"/p/l/1": 1}
+    assert not read(Files("a.yml")).lists
+
+
+# --- Spring's profiles ----------------------------------------------------------------------------
+
+PROFILES = {
+    "a.yml": "a: 1\n---\nspring: {config: {activate: {on-profile: docker}}}\na: docker\n---\n"
+    "spring.profiles: [x, z]\na: x",
+    "b.properties": "b=1\n#---\nspring.config.activate.on-profile=x & !docker\nb=x\n#---\n"
+    "spring.config.activate.on-profile=y | docker\nb=docker",
+    "c.yml": "c: 1",
+}
+
+
+@pytest.mark.parametrize(
+    ("documents", "expected"),
+    [
+        (["docker"], "docker docker"),
+        ("x", "x x"),
+        (["x", "docker"], "x docker"),
+        (["y"], "1 docker"),
+    ],
+)
+def test_documents_are_chosen_by_their_profile(documents: Any, expected: str) -> None:
+    write_files("c", PROFILES)
+    keys = merged("c", documents=documents)
+    assert f"{keys['a/a']} {keys['b/b']}" == expected and keys["c/c"] == "1"
+
+
+def test_a_mistyped_profile_publishes_no_defaults() -> None:
+    write_files("c", PROFILES)
+    with pytest.raises(SourceError, match="profile dokcer; the source has docker, x, y, z"):
+        merged("c", documents=["dokcer"])

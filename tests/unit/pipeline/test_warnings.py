@@ -1,4 +1,4 @@
-"""Input that is imported as it is, but may not do what its author expects."""
+"""Input that may not do what its author expects. It is stored as meant, or refused."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.pipeline import Files, SourceError, validate
+from kvnode.pipeline import Files, PipelineError, SourceError, validate
 from tests.support.files.pipeline_sources import write_files
 from tests.support.paths import ROOT
 
@@ -39,9 +39,8 @@ def test_names_of_different_variables_do_not_collide() -> None:
     assert not validate("a.yml").warnings
 
 
-@pytest.mark.parametrize("text", ["a.b: 1\na_b: 1", "a: '{cipher}b'"])
-def test_each_kind_gets_one_line(text: str) -> None:
-    write_files("c", {f"{number}.yml": text for number in range(30)})
+def test_each_kind_gets_one_line() -> None:
+    write_files("c", {f"{number}.yml": "a.b: 1\na_b: 1" for number in range(30)})
     [warning] = validate("c").warnings
     assert warning.startswith("c/0.yml:") and " and 29 more: " in warning
 
@@ -58,8 +57,9 @@ def test_each_kind_gets_one_line(text: str) -> None:
 )
 def test_an_encrypted_value(name: str, text: str) -> None:
     Path(name).write_text(text)
-    [warning] = validate(name).warnings
-    assert warning.startswith(f"{name}:1: this value is encrypted") and "secret" not in warning
+    with pytest.raises(SourceError, match=f"{name}:1: this value is encrypted") as raised:
+        validate(name)
+    assert "secret" not in str(raised.value)
     assert not validate(Files(name, allow_encrypted=True)).warnings
 
 
@@ -127,13 +127,13 @@ def test_a_schema_that_matches_nothing(schema: dict, expected: str | None) -> No
     assert [expected in warning for warning in warnings] == ([True] if expected else [])
 
 
-def test_a_format_is_checked_or_named() -> None:
+def test_a_format_is_checked() -> None:
     schema = {"properties": {"ip": {"format": "ipv4"}, "url": {"format": "uri"}}}
     assert not validate({"ip": "10.0.0.1"}, schema=schema).warnings
     with pytest.raises(SourceError, match=r'the rule format: "ipv4"$'):
         validate({"ip": "10.0.0"}, schema=schema)
-    [warning] = validate({"url": "?"}, schema=schema).warnings
-    assert "`format` is ignored for uri" in warning
+    with pytest.raises(SourceError, match=r'the rule format: "uri"$'):
+        validate({"url": "?"}, schema=schema)
 
 
 @pytest.mark.parametrize("dialect", [{}, OLD_DIALECT])
@@ -148,33 +148,48 @@ PROFILES = {"app.yml": "a: 1", "app-prod.yml": "a: 2"}
 ROW = '{"key": "a", "value": "1"}\n'
 
 
+def test_a_source_without_keys() -> None:
+    write_files("c", {"a.yml": "# soon"})
+    for source in "c", Files("c", ignore="*.yml"):
+        assert validate(source).warnings == ["the source has no keys"]
+
+
 @pytest.mark.parametrize(
     ("files", "source", "expected"),
     [
-        ({"a.yml": "# soon"}, Files("c"), "the source has no keys"),
-        (PROFILES, Files("c", ignore="*.yml"), "the source has no keys"),
-        (PROFILES, Files("c", ignore=["app.yml", "c/app-*"]), "--ignore c/app-* leaves out no"),
-        (PROFILES | {".kvnode.yml": "ignore: [app.yml]"}, Files("c/app.yml"), "but is named"),
-        (PROFILES | {".kvnode.yaml": ""}, Files("c/app.yml"), "options are not used"),
-        ({"d/a.yml": "a: 1", ".kvnode.yml": ""}, Files("c/d"), "options are not used"),
-        (PROFILES, Files("c/app.yml", documents=[2]), "its only document is read"),
-        ({"a.properties": "server:\n  port: 1"}, Files("c"), "looks like another format"),
-        ({"a.properties": '{"a": 1}'}, Files("c"), "looks like another format"),
-        ({"a.toml": "[db]\na=1"}, Files("c", format="properties"), "looks like another format"),
-        ({"a.json": ROW}, Files("c"), "looks like JSONL"),
-        ({"a.yml": "a: []\nb: [1]"}, Files("c", lists="numbered"), "an empty list gets no key"),
+        ({}, Files("c", ignore=["app.yml", "c/app-*"]), "c/app-* matches no file"),
+        ({".kvnode.yml": "ignore: [c/app.yml]"}, Files("c"), "c/app.yml matches no file"),
+        ({".kvnode.yml": "ignore: [./app.yml]"}, Files("c"), "./app.yml matches no file"),
+        ({".kvnode.yml": "ignore: [app.yml]"}, Files("c/app.yml"), "it is named"),
+        ({".kvnode.yaml": ""}, Files("c/app.yml"), "rename this file"),
+        ({".kvnode.yaml": "", ".kvnode.yml": ""}, Files("c", format="files"), "rename this file"),
+        ({"d/.kvnode.yaml": ""}, Files("c"), "only at the top"),
+        ({"d/a.yml": "a: 1", ".kvnode.yml": ""}, Files("c/d"), "create c/d/.kvnode.yml"),
+        ({}, Files("c/app.yml", documents=[2]), "this file has only 1"),
+        ({"a.xml": "<a/>"}, Files("c/a.xml"), "`yq "),
+        ({"web.config": "<?xml version='1.0'?><a/>"}, Files("c/web.config"), "`yq "),
+        ({"d/a.tfvars": "a = 1"}, Files("c/d"), "`hcl2json "),
     ],
 )
-def test_likely_mistakes(files: dict, source: Files, expected: str) -> None:
-    write_files("c", files)
-    [warning] = validate(source).warnings
-    assert expected in warning
+def test_likely_mistakes_are_errors(files: dict, source: Files, expected: str) -> None:
+    write_files("c", PROFILES | files)
+    with pytest.raises(PipelineError) as raised:
+        validate(source)
+    assert expected in str(raised.value)
 
 
-@pytest.mark.parametrize("extension", ["yml", "properties"])
+def test_patterns_that_change_nothing_are_no_mistakes() -> None:
+    write_files("c", {"a.yml": "a: 1", "d/b.yml": "b: 1", ".kvnode.yml": "ignore: [absent.yml]"})
+    assert validate(Files("c", ignore=["d", "d/b.yml"])).keys == 1
+
+
+@pytest.mark.parametrize("extension", ["yml", "properties", "jsonl"])
 def test_profiles_in_a_folder(extension: str) -> None:
     base, profile = f"c/app.{extension}", f"c/app-prod.{extension}"
-    write_files(".", {base: "a: 1", profile: "a: 2"})
-    [warning] = validate(Files("c", file_names=False), override=True).warnings
-    assert warning.startswith(f"{base} overrides {profile}")
-    assert not validate([base, profile], override=True).warnings
+    text = ROW if extension == "jsonl" else "a: 1"
+    write_files(".", {base: text, profile: text.replace("1", "2")})
+    for source in Files("c", file_names=False), [profile, base]:
+        with pytest.raises(SourceError, match=f"{base}: it would override {profile}.* in order"):
+            validate(source, override=True)
+    for source in [base, profile], [f"./{profile}", base]:
+        assert not validate(source, override=True).warnings

@@ -19,18 +19,19 @@ from kvnode.client.recipes.nested_data import (
     looks_exact,
     tree_faults,
 )
-from kvnode.pipeline import Files, validate
+from kvnode.pipeline import Files, SourceError, validate
 from kvnode.pipeline.formats.document_writer import encode_document
-from kvnode.pipeline.source.collector import SourceContents
+from kvnode.pipeline.source.contents import SourceContents
 from tests.support.files.pipeline_sources import pairs, read, write_files
 from tests.unit.client.filled_mirror import filled_mirror
 
 TRAPS = "", "0", "1", "00", "/", "/p/a", "~", "~1", "<<", "=", "False", "no", "1e3", "[]", "{}", '"'
 TEXTS = st.sampled_from(TRAPS) | st.text(max_size=5)
+NAMES = TEXTS.filter(str.isprintable)
 NUMBERS = st.integers() | st.floats(allow_nan=False, allow_infinity=False)
 TREES = st.recursive(
     st.none() | st.booleans() | NUMBERS | TEXTS,
-    lambda trees: st.lists(trees, max_size=12) | st.dictionaries(TEXTS, trees, max_size=3),
+    lambda trees: st.lists(trees, max_size=12) | st.dictionaries(NAMES, trees, max_size=3),
     max_leaves=15,
 )
 typed = partial(json.dumps, sort_keys=True)  # for ==, True is 1 and 1 is 1.0
@@ -38,7 +39,7 @@ typed = partial(json.dumps, sort_keys=True)  # for ==, True is 1 and 1 is 1.0
 
 @pytest.mark.full
 @given(
-    st.dictionaries(TEXTS, TREES, min_size=1, max_size=4),
+    st.dictionaries(NAMES, TREES, min_size=1, max_size=4),
     st.sampled_from(LIST_FORMS),
     st.sampled_from([None, 1, 2]),
 )
@@ -50,13 +51,13 @@ def test_generated_documents(data: dict, lists: str, json_depth: int | None) -> 
             path.write_bytes(text)
             contents = read(Files(path, exact=True, lists=lists, json_depth=json_depth), b"/p/")
         assert not contents.problems
-        assert all("has an invisible character" in warning for warning in contents.warnings)
+        assert all("collides with" in warning for warning in contents.warnings)
         return contents
 
     stored = imported(json.dumps(data).encode(), "json")
     assert typed(filled_mirror("/p/", pairs(stored)).nested(lists=lists, exact=True)) == typed(data)
     for format, parse in {"json": json.loads, "yaml": yaml.safe_load}.items():
-        exported = encode_document(stored.records, b"/p/", format, lists, exact=True)
+        exported = encode_document(pairs(stored).items(), b"/p/", format, lists, exact=True)
         assert typed(parse(exported)) == typed(data)
         assert pairs(imported(exported, format)) == pairs(stored)
 
@@ -65,11 +66,12 @@ def test_generated_documents(data: dict, lists: str, json_depth: int | None) -> 
     "value",
     ["yes", "[{a: Off}]", "0644", "1_000", "01.5", "1_0.5e3", "-0o7", "-.inf", "!!binary aGk="],
 )
-def test_a_lost_type_gets_a_warning(tmp_path: Path, value: str) -> None:
+def test_a_type_that_would_be_lost_is_refused(tmp_path: Path, value: str) -> None:
     path = tmp_path / "a.yml"
     path.write_text(f"on: '{value}'\nb: {value}")
-    [warning] = validate(Files(path, exact=True)).warnings
-    assert "a.yml:2: a value such as" in warning and not validate(path).warnings
+    with pytest.raises(SourceError, match=r"a\.yml:2: a value such as"):
+        validate(Files(path, exact=True))
+    assert not validate(path).warnings
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ RECORD = b'{"key":"a","value":"1"}\n'
 @pytest.fixture(autouse=True)
 def small_allowance(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("kvnode.pipeline.source.collector._EXPANSION_BYTES", 10_000)
+    monkeypatch.setattr("kvnode.pipeline.formats.reading._EXPANSION_BYTES", 10_000)
 
 
 def table(data: bytes, name: str = "a.csv.gz") -> dict[bytes, bytes]:
@@ -96,4 +96,5 @@ def test_other_gzip_files_are_not_decompressed() -> None:
 
 def test_a_compressed_copy_does_not_override_silently() -> None:
     write_files("t", {"a.jsonl": RECORD, "a.jsonl.gz": compress(RECORD)})
-    assert "in addition to" in validate("t", override=True).warnings[0]
+    with pytest.raises(SourceError, match="remove or ignore one"):
+        validate("t", override=True)

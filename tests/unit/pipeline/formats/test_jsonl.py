@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvnode.pipeline import SourceError
 from kvnode.pipeline.formats.jsonl import encode_lines
-from kvnode.pipeline.source.collector import Record
 from tests.support.files.pipeline_sources import DATA, pairs, read_text
 
 
@@ -39,9 +39,7 @@ def test_sample() -> None:
         (b'{"key":"a",', "not JSON"),
         (b'["a","b"]', "not a record"),
         (b"hello", "not JSON"),
-        (b'{"key":"a","value":"\xff"}', "not JSON"),
         (b'{"key":"a","value":"\\ud800"}', "not JSON"),
-        (b"\x7fELF\x02\x01\x00\x00", "binary data"),
         (b'{"key":"a","key_b64":"YQ==","value":"b"}', "has both"),
         (b'{"key":"a","value":"%s"}' % (b"v" * (3 << 19)), "at most 1572864"),
     ],
@@ -53,6 +51,14 @@ def test_bad_line(line: bytes, reason: str) -> None:
     [problem] = contents.problems
     assert str(problem).startswith("a.jsonl:3: ") and reason in problem.reason
     assert pairs(contents) == {b"p/x": b"1", b"p/y": b"2"}
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"), [(b'"\xff"', "not UTF-8"), (b"\x7fELF\0", "binary data")]
+)
+def test_a_file_that_is_no_text_is_never_skipped(line: bytes, reason: str) -> None:
+    with pytest.raises(SourceError, match=f"a.jsonl:2: .*{reason}"):
+        read_text(b'{"key":"x","value":"1"}\n' + line, "a.jsonl")
 
 
 def test_a_record_spanning_lines_is_refused() -> None:
@@ -71,5 +77,5 @@ def test_prefix_and_slash_are_not_doubled(name: str) -> None:
 def test_any_record_reads_back(start: bytes, rest: bytes, value: bytes) -> None:
     key = b"/a/" + start + rest
     for prefix in (b"", b"/", b"/a/"):
-        line = encode_lines([Record(key, value, 0, 0, 0)], prefix)
+        line = encode_lines([(key, value)], prefix)
         assert pairs(read_text(line, "no-extension", prefix=prefix)) == {key: value}

@@ -48,18 +48,22 @@ def refusal(files: Files, **more: Any) -> str:
         "\ufeffsep=:\r\nsku:price\r\n007:1,50\r\n",
         '"sep=;"\n"sku";"price"\n"007";"1,50"\n',
         "sku\tprice\r007\t1,50\r",
+        "\ufeffsku\tprice\r\n007\t1,50\r\n".encode("utf-16-le"),
+        "Prices, net;\n;\n\n sku ; price\xa0\n   \n\u200b007\xa0;1,50\n ; \n",
+        "SKU\nsku;price\n007;1,50",
+        'sku, "price"\n007, "1,50"',
         ";;;;\n;sku;price;;\n;007;1,50;;\n;;;;\n\n",
     ],
 )
-def test_exports_of_spreadsheets(name: str, text: str) -> None:
+def test_exports_of_spreadsheets(name: str, text: str | bytes) -> None:
     assert records(table(name, text)) == {"007": '{"sku":"007","price":"1,50"}'}
 
 
 @pytest.mark.parametrize("delimiter", ",;\t|")
 def test_special_characters_across_blocks(delimiter: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.pipeline.formats.tables._BLOCK_BYTES", 50)
+    monkeypatch.setattr("kvnode.pipeline.source.decoding.content._BLOCK_BYTES", 50)
     texts = map("".join, product(',;"\r\n \\é\u2028', repeat=3))
-    rows = {text: {"a,b,c;\nd": text, "sku": text} for text in texts}
+    rows = {f"<{text}>": {"a,b,c;\nd": text, "sku": f"<{text}>"} for text in texts}
     file = StringIO()
     writer = csv.DictWriter(file, ["a,b,c;\nd", "sku"], delimiter=delimiter)
     writer.writeheader()
@@ -86,7 +90,11 @@ def test_numbers_keep_their_digits(name: str, frame: str, number: str) -> None:
     [
         ("a.csv", 'sep=,\nsku,b\n1,"x\ny"\n\n,secret', 6, "{sku} is empty"),
         ("a.csv", "sku,b\n1,secret\n1,secret", 3, "twice, at a.csv:2 and a.csv:3"),
-        ("a.csv", "SKU;b\n1;secret", 1, "the fields are {SKU}, {b}"),
+        ("a.csv", "id;b\n1;secret", 1, "the fields are {id}, {b}"),
+        ("a.csv", "Prices,2027\nsku,b\n1,secret", 1, "may fill only its first cell"),
+        ("a.csv", "Sku,SKU\n1,secret", 1, "{sku} is missing"),
+        ("a.csv", "sku,b\n1,secret\n1\xa0,secret", 3, "twice, at a.csv:2 and a.csv:3"),
+        ("a.tsv", 'sku\tb\n1\t"x\n2\tsecret\n3\t5"\n', 2, "stray quotes"),
         ("a.csv", "sku,b,b\n1,2,3", 1, "2 columns have the name b"),
         ("a.csv", ",sku,\n0,1,secret", 2, "column 3 has a value but no name"),
         ("a.csv", "sku,b\nsecret", 2, "number of fields is 1"),
@@ -97,7 +105,6 @@ def test_numbers_keep_their_digits(name: str, frame: str, number: str) -> None:
         ("a.csv", 'sku,b\n1,"secret\n2,3\n', 2, "not CSV"),
         ("a.csv", "sku,b\n1,é".encode("cp1252"), 2, "not UTF-8"),
         ("a.csv", "sku,é\n1,2".encode("cp1252"), 1, "not UTF-8"),
-        ("a.csv", "sku\n1".encode("utf-16"), 1, "not UTF-8"),
         ("a.csv", "sku\n1".encode("utf-16-le"), 1, "not UTF-8"),
         ("a.jsonl", '\n{"b": "secret"}', 2, "{sku} is missing; the fields are {b}"),
         ("a.json", '{"b": "secret"}\n{"sku": 1}', 1, "{sku} is missing"),
@@ -209,7 +216,56 @@ def test_the_index_column_of_pandas_and_r(text: str) -> None:
     assert json.loads(records(table("a.csv", text))["a"]) == {"": "0", "sku": "a"}
 
 
-def test_quotes_that_join_rows_of_tsv_get_a_warning() -> None:
-    [warning] = validate(table("a.tsv", 'sku\tb\n1\t"x\n2\ty\n3\t5"\n')).warnings
-    assert warning.startswith("a.tsv:2: ") and "several rows" in warning
+def test_tsv_may_have_tabs_or_newlines_in_quotes() -> None:
     assert len(records(table("a.tsv", 'sku\tb\n1\t"x\ny"\n2\t"x\ty"\n'))) == 2
+
+
+def test_other_cells_keep_their_spaces_and_the_header_its_case() -> None:
+    assert records(table("a.csv", "SKU,b, c\n a , x , y")) == {
+        "a": '{"SKU":"a","b":" x ","c":" y"}'
+    }
+
+
+def test_a_named_encoding() -> None:
+    text = "sku;b\nä;5 €"
+    expected = {"ä": '{"sku":"ä","b":"5 €"}'}
+    assert records(table("a.csv", text.encode("cp1252"), encoding="windows-1252")) == expected
+    assert records(table("a.csv", text.encode("utf-8-sig"), encoding="windows-1252")) == expected
+    files = {".kvnode.yml": "encoding: cp1252", "a.yml": "b: ä", "c.properties": b"d=\x80"}
+    write_files("c", files)
+    assert records(Files("c")) == {"a/b": "ä", "c/d": "€"}
+    for name in "ansi", "rot13", "punycode", "\0":
+        with pytest.raises(OptionError, match="unknown encoding"):
+            Files("c", encoding=name)
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("a.csv", "sku,Value,note\nport,80,\nhost, a,b"),
+        ("a.jsonl", '{"sku": "port", "Value": 80}\n{"sku": "host ", "Value": " a"}'),
+    ],
+)
+def test_a_sheet_of_names_and_values(name: str, text: str) -> None:
+    assert "--key-template '{sku}' --value-field Value;" in refusal(table(name, text, None))
+    assert records(table(name, text, value_field="Value")) == {"port": "80", "host": " a"}
+    assert records(table(name, text, value_field="Value", exact=True))["host"] == '" a"'
+    assert "{v} is missing" in refusal(table(name, text, value_field="v"))
+    with pytest.raises(OptionError, match="needs"):
+        validate(Files(name, value_field="Value"))
+
+
+@pytest.mark.parametrize("header", ["Artikel;Preis, netto", "Artikel;Preis, netto, in EUR"])
+def test_a_comma_in_a_name_is_no_delimiter(header: str) -> None:
+    assert "'{Artikel}'" in refusal(table("a.csv", f"{header}\nA1;7,50", template=None))
+
+
+@pytest.mark.parametrize("end", ["\n", "\r", "\r\n"])
+def test_the_longest_line(end: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvnode.pipeline.source.decoding.content._BLOCK_BYTES", 7)
+    monkeypatch.setattr("kvnode.pipeline.source.decoding.text._START_CHARACTERS", 7)
+    monkeypatch.setattr("kvnode.pipeline.source.parsing.file_parser.LINE_CHARACTERS_DEFAULT", 400)
+    text = f"sku{end}a{end}" + "b".ljust(400 - len(end)) + f"{end}c"
+    assert validate(table("a.csv", text), max_record_bytes=20).keys == 3
+    too_long = table("a.csv", text.replace("b", "bb"))
+    assert refusal(too_long, max_record_bytes=20).startswith("a.csv:3: this line has more than 400")

@@ -4,7 +4,7 @@ The reason doesn't matter. A failed `sops -d db.enc.yml > db.yml` leaves an empt
 that arrives as part.jsonl.zst is left out. In both cases, a prune would delete good keys. With
 --override, files are *layers*, and the defaults of an earlier layer would also replace good values.
 
-The keys of *settings* (YAML, JSON, TOML, env and properties) carry their file's name, so db.yml can
+The keys of *settings* (YAML, TOML, env and the like) carry their file's name, so db.yml can
 have held only the keys under db/. Tables, JSONL and dumps have *whole keys*, so such a file can
 have held any key. Beside one, so can a file that was left out, because it may be another part.
 """
@@ -20,14 +20,15 @@ from math import inf
 from kvnode.base.text.long_lists import first_lines
 from kvnode.pipeline.errors import PipelineError, place
 from kvnode.pipeline.formats import detection
-from kvnode.pipeline.source.shape import NO_OPTIONS, OPTIONS_FILE, Shape, ignore_pattern
+from kvnode.pipeline.source.finding.ignoring import ignore_pattern
+from kvnode.pipeline.source.options import NO_OPTIONS, OPTIONS_FILE, Shape
 from kvnode.pipeline.warning_lines import WarningLines
 
 EMPTY_LIST = (
     "it is an empty list, as Consul exports for a wrong prefix; "
     "if it is a setting, rename it to end in .yml"
 )
-_SETTINGS = {"yaml", "json", "toml", "env", "properties"}
+_SETTINGS = set(detection.SETTINGS)
 _WHOLE_PREFIX = b""
 _BEFORE_ALL_FILES = -1
 _PRUNE_REFUSAL = (
@@ -82,7 +83,7 @@ class KeylessFiles:
             self._good_settings[path] = name
 
     def note_left_out(self, path: str, name: str, reason: str, position: int) -> None:
-        """Notes a file that was not read. `position` is the number that it would have had."""
+        """Notes a file that was not read. `position` is its number."""
         formats = {format for _, format in detection.formats_in_name(name)}
         self._files.append(_File(path, name, reason, formats, position, is_left_out=True))
 

@@ -11,37 +11,41 @@ import re
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
+from io import StringIO
 from itertools import islice
-from typing import Any, BinaryIO
+from typing import Any
 
 from kvnode.pipeline.formats import csv_rows, detection
 from kvnode.pipeline.formats.key_template import FIELDS_MAX, describe_fields
+from kvnode.pipeline.formats.reading import FormatError
 from kvnode.pipeline.formats.tables import is_one_object, json_fields
-from kvnode.pipeline.formats.tree import DocumentError
+from kvnode.pipeline.source.decoding.text import Text
 
 _SAMPLE_BYTES = 8 << 20
 _SAMPLE_ROWS = 100_000
-_PLAIN_NAME = re.compile(r" ?[^\W\d][\w ()./%-]*")
+_PLAIN_NAME = re.compile(r"[^\W\d][\w ()./%-]*")
 _TEMPLATE_NAME = re.compile(r"[^{}]{1,200}")
 _FRACTION = re.compile(r"-?[0-9]*\.[0-9]+")
 _NUMBER_OR_DATE = re.compile(r"(?!(19|20)\d\d\Z)-?\d[-\d.,:/ ]*")  # a year may name a column
 _BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 _ROW_START = re.compile(r"[\s,\[]*+(?=\{)")
-_ETCDCTL_START = re.compile(rb'\s*\{\s*"header"\s*:\s*\{\s*"cluster_id"')
+_ETCDCTL_START = re.compile(r'\s*\{\s*"header"\s*:\s*\{\s*"cluster_id"')
 _CONSUL_FIELDS = {"key", "value", "flags", "namespace", "partition"}
 
 _Row = dict[str, Any]
 
 
-def read_sample(file: BinaryIO) -> bytes:
-    """Returns as many further lines of a file as `table_hint` should see."""
-    return file.read(_SAMPLE_BYTES) + file.readline()
+def with_table_hint(error: FormatError, text: Text, format: str | None) -> FormatError:
+    """Adds how to import a file that seems to be a table or a dump."""
+    hint = _hint(text.peek(_SAMPLE_BYTES), format)
+    return replace(error, reason=f"{error.reason}; {hint}") if hint else error
 
 
-def table_hint(start: bytes, format: str | None) -> str:
-    """Returns how to import a file that seems to be a table or a dump, or ""."""
+def _hint(start: str, format: str | None) -> str:
     is_whole = len(start) < _SAMPLE_BYTES
-    start = start.removeprefix(detection.BOM)
+    if not is_whole:
+        start = start[: start.rfind("\n") + 1 or None]
     if format == "csv":
         return _csv_hint(start, is_whole)
     if format not in (None, "json", "jsonl") or (format == "json" and is_one_object(start)):
@@ -50,33 +54,32 @@ def table_hint(start: bytes, format: str | None) -> str:
         return "this looks like the output of `etcdctl get -w json`; give --format etcdctl"
     if names := json_fields(start):
         hint = _key_value_hint(set(names), start) or _key_hint(names, _json_rows(start), is_whole)
-        may_be_document = format is None and is_one_object(start)
-        return (
-            f"for a document of settings, give --format json; {hint}" if may_be_document else hint
-        )
+        if format is None and is_one_object(start):
+            return f"for a document of settings, give --format json; {hint}"
+        return hint
     # The first line of an unknown file may be a secret, so it must look like a header.
-    names = [] if format else csv_rows.column_names(start)
-    is_header = len(names) > 1 and all(map(_PLAIN_NAME.fullmatch, names))
+    names = [] if format else csv_rows.find_header(start.lstrip().partition("\n")[0]).names
+    is_header = len(names) > 1 and all(_PLAIN_NAME.fullmatch(name) for name in names if name)
     return _csv_hint(start, is_whole) if is_header else ""
 
 
-def _csv_hint(start: bytes, is_whole: bool) -> str:
-    """Suggests no template if the first row seems to be a title, or data that would be lost."""
-    names = csv_rows.column_names(start)
-    is_title = b"\n" in start.strip() and not next(_csv_rows(start), None)
-    if names and (is_title or any(map(_NUMBER_OR_DATE.fullmatch, names))):
+def _csv_hint(start: str, is_whole: bool) -> str:
+    """Suggests no template if the first row seems to be data, which would be lost."""
+    header = csv_rows.find_header(start)
+    names = [name for name in header.names if name]
+    if any(map(_NUMBER_OR_DATE.fullmatch, names)):
         return (
-            "the first row must be the header, so add one or remove the lines above it if needed, "
+            "the first row must be the header, so add one if needed, "
             f"and then give --key-template; {describe_fields(names)}"
         )
-    return _key_hint(names, _csv_rows(start), is_whole)
+    return _key_hint(names, _csv_rows(start, header), is_whole)
 
 
-def _key_value_hint(names: set[str], start: bytes) -> str:
+def _key_value_hint(names: set[str], start: str) -> str:
     """Returns advice for JSON whose rows already are keys and values, or ""."""
     if names >= {"Key", "Value", "ModifyIndex"}:
         return "this looks like a response of Consul's API; import the output of `consul kv export`"
-    is_array = start.lstrip().startswith(b"[")
+    is_array = start.lstrip().startswith("[")
     if names == {"key", "value"} and not is_array:
         return "each key and value must be a string in quotes"
     values = (row.get("value") for row in _json_rows(start, numbers=float))
@@ -95,17 +98,17 @@ def _is_consul_value(value: object) -> bool:
     return len(value) % 4 == 0 and bool(_BASE64.fullmatch(value))
 
 
-def _csv_rows(start: bytes) -> Iterator[_Row]:
-    delimiter, start = csv_rows.find_delimiter(start)
-    with suppress(DocumentError):
-        rows = (row for _, row in csv_rows.parse_rows([start], delimiter))
-        header = next(rows, [])
-        yield from (dict(zip(header, row, strict=True)) for row in rows if len(row) == len(header))
+def _csv_rows(start: str, header: csv_rows.Header) -> Iterator[_Row]:
+    lines = StringIO(start, newline="")
+    rows = csv_rows.parse_rows(lines, header.delimiter, header.is_spaced, header.line or 1)
+    with suppress(FormatError):
+        for _, row in islice(rows, 1, None):
+            if len(row) == len(header.names) and not csv_rows.is_blank(row):
+                yield dict(zip(header.names, row, strict=True))
 
 
-def _json_rows(start: bytes, numbers: type[str | float] = str) -> Iterator[_Row]:
+def _json_rows(text: str, numbers: type[str | float] = str) -> Iterator[_Row]:
     """Yields the objects of an array or of JSONL, up to the first invalid or incomplete one."""
-    text = start.decode(errors="replace")
     decoder = json.JSONDecoder(parse_int=numbers, parse_float=numbers)
     end = 0
     with suppress(ValueError, RecursionError):
@@ -120,9 +123,13 @@ def _key_hint(names: list[str], rows: Iterator[_Row], is_whole: bool) -> str:
     if not names:
         return f"{hint} with --key-template"
     sample = list(islice(rows, _SAMPLE_ROWS))
-    if fields := _key_fields(_filled_columns(names, sample), len(sample)):
+    value_field = next((name for name in names[1:] if name.lower() == "value"), None)
+    others = [name for name in names if name != value_field]
+    if fields := _key_fields(_filled_columns(others, sample), len(sample)):
         template = "/".join(f"{{{name}}}" for name in fields)
         hint += f", as in --key-template {shlex.quote(template)}"
+        if value_field:
+            hint += f" --value-field {value_field}"
         if not is_whole or next(rows, None):
             hint += f" (checked only for the first {len(sample):,} rows)"
     else:
@@ -136,12 +143,13 @@ def _key_hint(names: list[str], rows: Iterator[_Row], is_whole: bool) -> str:
 def _filled_columns(names: list[str], rows: list[_Row]) -> dict[str, list[str]]:
     """Returns the cells of the first columns that a key template could use in every row."""
 
-    def is_filled(name: str) -> bool:
-        return all(isinstance(row.get(name), str | bool) and row[name] != "" for row in rows)
+    def cell(row: _Row, name: str) -> str:
+        value = row.get(name)
+        return str(value).strip(csv_rows.PADDING) if isinstance(value, str | bool) else ""
 
     usable = (name for name in names if name.isprintable() and _TEMPLATE_NAME.fullmatch(name))
-    filled = islice(filter(is_filled, usable), FIELDS_MAX)
-    return {name: [str(row[name]) for row in rows] for name in filled}
+    filled = (name for name in usable if all(cell(row, name) for row in rows))
+    return {name: [cell(row, name) for row in rows] for name in islice(filled, FIELDS_MAX)}
 
 
 def _key_fields(columns: dict[str, list[str]], row_count: int) -> list[str]:

@@ -1,4 +1,4 @@
-"""Recognizes the binary formats that tables often come in, and says how to convert each.
+"""Recognizes the formats that people bring and kvnode does not read, and says how to convert each.
 
 The conversions use Polars where they can, because pandas rounds numbers when it writes JSON. They
 say FILE in place of the file's name, which an untrusted pull request may have chosen. Each output
@@ -8,8 +8,6 @@ has its own name, so that the parts of a table don't overwrite each other.
 from __future__ import annotations
 
 import re
-
-from kvnode.pipeline.formats import csv_rows, detection
 
 START_BYTES = 64 << 10
 """How much of a file `explain` needs."""
@@ -28,7 +26,9 @@ _SAVE_SHEET = (
     'save the sheet as "CSV UTF-8", or convert the first one with `python -c "import pandas; '
     "pandas.read_excel('FILE', dtype=str, na_filter=False).to_csv('FILE.csv', index=False)\"`"
 )
-# No pattern may match text, such as a header whose first column is named PAR1.
+_XML = "XML; convert it with `yq -p xml -o json FILE > FILE.json`"
+_HCL = "HCL; convert it with `hcl2json FILE > FILE.json`"
+# No pattern may match a table, such as a header whose first column is named PAR1.
 _BY_START = [
     (re.compile(start, re.DOTALL), reason)
     for start, reason in [
@@ -50,22 +50,15 @@ _BY_START = [
         (rb"BZh[1-9](1AY&SY|\x17rE8P)", _compressed("bzip2")),
         (rb"\x04\x22\x4d\x18", _compressed("lz4")),
         (rb"\x1f\x8b", _compressed("gzip")),
+        (rb"(\xef\xbb\xbf)?<\?xml\s", _XML),
     ]
 ]
-_CONTROL_CHARACTER = re.compile(rb"[\x01-\x08\x0e-\x19]")
+_BY_EXTENSION = {"xml": _XML, "hcl": _HCL, "tf": _HCL, "tfvars": _HCL, "nomad": _HCL}
 
 
-def explain(start: bytes, format: str | None = None) -> str:
-    """Returns what a binary file is and how to convert it, or "" for any other file.
-
-    format: what the file would be read as. CSV takes binary data for text in another encoding, so
-        in that case unknown binary formats are reported too.
-    """
+def explain(start: bytes, path: str = "") -> str:
+    """Returns what a file is and how to convert it, or "". Pass `path` if its name counts."""
     start = start[:START_BYTES]
-    for pattern, reason in _BY_START:
-        if pattern.match(start):
-            return f"this file is {reason}"
-    is_binary = _CONTROL_CHARACTER.search(start) and not start.startswith(detection.UTF16_BOMS)
-    if format == "csv" and is_binary and not csv_rows.column_names(start):
-        return "this file has binary data in an unknown format; export the table as CSV or JSONL"
-    return ""
+    reasons = (reason for pattern, reason in _BY_START if pattern.match(start))
+    reason = next(reasons, _BY_EXTENSION.get(path.rpartition(".")[2].lower()))
+    return f"this file is {reason}" if reason else ""

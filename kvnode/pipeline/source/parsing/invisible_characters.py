@@ -1,4 +1,4 @@
-"""Finds the characters of a name that its author can't see, such as a zero-width space.
+"""Refuses the characters in a name that its author can't see, such as a zero-width space.
 
 They come from pasted text, and from concatenated files. The key then looks right, but no program
 finds it. Most of them are *format characters*, Unicode's category Cf. Some scripts and emoji are
@@ -10,6 +10,9 @@ from __future__ import annotations
 
 import re
 from unicodedata import category
+
+from kvnode.pipeline.formats.reading import FormatError
+from kvnode.pipeline.formats.tree import MAP, Parsed, children
 
 # The blocks of the scripts that join or stack their letters, such as Arabic and those of India.
 _JOINING = (
@@ -29,8 +32,29 @@ _NEEDED = rf"""(?x)
 """
 
 
-def invisible_code_points(name: str) -> list[str]:
-    """Returns each invisible character that a name has no need for, once, as in ["U+200B"]."""
+def check_name(name: str, line: int, text: str) -> None:
+    """Raises FormatError if a name has a needless invisible character that is also in `text`.
+
+    An escape such as \\u200b is visible, so its author has meant that character.
+    """
     found = [char for char in re.sub(_NEEDED, "", name) if category(char) in ("Cf", "Cc")]
     found += [char for char in name[:1] + name[-1:] if category(char) == "Zs"]
-    return [f"U+{ord(char):04X}" for char in dict.fromkeys(found) if char not in " \t\r\n"]
+    codes = [f"U+{ord(c):04X}" for c in dict.fromkeys(found) if c not in " \t\r\n" and c in text]
+    if codes:
+        raise FormatError(
+            line,
+            f"the name {name} has an invisible character ({', '.join(codes)}), "
+            "so programs would not find it; remove that character",
+        )
+
+
+def check_names(parsed: Parsed, text: str) -> None:
+    """Checks the names in all trees of a file. Errors: FormatError."""
+    unusual = "".join(set(re.findall(r"[^\t\n\r -~]", text)))
+    nodes = [] if unusual.isprintable() else parsed.roots[::-1]
+    while nodes:
+        node = nodes.pop()
+        nodes += children(node)[::-1]
+        for name, child in node.value.items() if node.kind is MAP else ():
+            if not name.isprintable():
+                check_name(name, parsed.line_of(child), unusual)

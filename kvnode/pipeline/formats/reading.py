@@ -1,0 +1,87 @@
+"""What all readers share: their rows, their faults, and the limit on expansion."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from typing import Literal
+
+from msgspec import Struct
+
+_EXPANSION_FACTOR = 100
+_EXPANSION_BYTES = 8 << 20
+
+
+@dataclass(eq=False)
+class FormatError(Exception):
+    """A fault in a file. A reader raises it if it can't continue, and otherwise returns it.
+
+    line: from 1, or 0 for the whole file.
+    reason: it shows no value, because that may be secret.
+    text: the invalid row, for the list of skipped records.
+    unreadable: the file is not what it should be, or its format is unknown.
+    """
+
+    line: int
+    reason: str
+    text: str = field(default="", repr=False)
+    unreadable: bool = False
+
+
+class Row(Struct, gc=False):
+    """A name with its value, from a format that is read as a stream.
+
+    naming: a "name" is relative, unless it starts with a slash. A "suffix" is always relative. A
+        "key" is a whole key of another store, and so is a "leased" one.
+    """
+
+    name: bytes
+    value: bytes
+    line: int
+    column: int = 0
+    naming: Literal["name", "suffix", "key", "leased"] = "name"
+    warning: str = ""
+
+
+class Allowance:
+    """Limits how far a source may expand: to a multiple of its size, plus a fixed number of bytes.
+
+    A YAML alias repeats a whole subtree, and a map's name is repeated in each key below it: a name
+    of 100 kB over 10,000 entries makes 1 GB.
+    """
+
+    def __init__(self, input_bytes: int = 0) -> None:
+        self._input_bytes = input_bytes
+        self._used = {"records": 0, "gzip": 0}  # a gzip file's bytes later become records too
+
+    def add_input(self, size: int) -> None:
+        """Allows for this many more bytes of the source."""
+        self._input_bytes += size
+
+    def owe(self, size: int) -> None:
+        """Counts bytes, and leaves the error to the next `charge`."""
+        self._used["records"] += size
+
+    def charge(self, size: int, line: int = 0, account: str = "records") -> None:
+        """Counts bytes that a file has only once, or only compressed. Errors: FormatError."""
+        self._used[account] += size
+        limit = _EXPANSION_BYTES + _EXPANSION_FACTOR * self._input_bytes
+        if self._used[account] > limit:
+            self._used[account] = limit  # the next file starts with only its own share
+            raise FormatError(
+                line,
+                "long names, aliases, references or compression make the source too large: over "
+                f"{_EXPANSION_FACTOR} times its size. If you trust a gzip file, decompress it with "
+                "`gzip -dc FILE > OUTPUT`, and import that file instead",
+            )
+
+
+def line_at(text: str, position: int) -> int:
+    """Returns the number of the line that has a position."""
+    return text.count("\n", 0, position) + 1
+
+
+def refuse_long_spaces(text: str) -> None:
+    """The parsers of env and INI take quadratic time for a run of spaces. Errors: FormatError."""
+    if spaces := re.search(r"[^\S\r\n]{500}", text):
+        raise FormatError(line_at(text, spaces.start()), "500 or more spaces in a row")

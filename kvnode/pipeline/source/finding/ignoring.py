@@ -1,0 +1,80 @@
+"""Decides which paths to leave out, by the rules of .gitignore.
+
+As in git, each path is matched by itself, and the last matching pattern decides. The caller does
+not enter a folder that is ignored. pathspec also lets a pattern match through a path's parents, so
+with it `env/**` ignores the folder env, and `!env/prod.yml` has no effect.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from kvnode.pipeline.errors import OptionError
+from kvnode.pipeline.pattern_limits import check_size, with_time_limit
+
+_TOKEN = re.compile(
+    r"""(?sx) (?P<folders> (?<![^/]) \*\*+ / ) | (?P<rest> (?<![^/]) \*\*+ \Z ) | (?P<name> \*+ )
+    | (?P<one> \? ) | \[ (?P<negated> [!^]?+ ) (?P<set> \]?+ (?: \[:\w+:\] | \\. | [^\]\\] )*+ ) \]
+    | \\(?P<escaped> . ) | (?P<invalid> [\[\\] ) | ."""
+)
+_WILDCARDS = {"folders": "(?:.*/)?", "rest": ".+", "name": "[^/]*", "one": "[^/]"}
+_SET_MEMBER = re.compile(r"(?s)\[:(\w+):\]|\\?(.)(?:-\\?(.))?")
+_CLASSES = {"alnum": "a-zA-Z0-9", "alpha": "a-zA-Z", "digit": "0-9", "lower": "a-z", "upper": "A-Z"}
+
+
+class IgnoreRules:
+    """The patterns for one source folder. Errors, also of `ignores`: PipelineError."""
+
+    def __init__(self, patterns: Sequence[str]) -> None:
+        check_size(patterns, "ignore")
+        try:
+            self._rules = [(text, _compile(text)) for text in patterns if text[:1] not in "#"]
+        except (re.error, KeyError) as error:
+            raise OptionError(f"invalid pattern to ignore: {error}") from None
+        self._matching = with_time_limit(self._find_matching, "the patterns to ignore")
+        self._used: set[str] = set()
+        self.ignored: list[str] = []
+
+    def ignores(self, path: str) -> bool:
+        """`path` is below the source folder. A folder's path ends with a slash."""
+        matching = self._rules and self._matching(path)
+        self._used.update(matching)
+        if is_ignored := bool(matching) and not matching[-1].startswith("!"):
+            self.ignored.append(path)
+        return is_ignored
+
+    def has_used(self, pattern: str) -> bool:
+        """Returns whether a pattern has matched, or is for a folder that another has ignored."""
+        folders = tuple(path for path in self.ignored if path.endswith("/"))
+        return pattern in self._used or pattern.lstrip("/").startswith(folders)
+
+    def _find_matching(self, path: str) -> list[str]:
+        marked = path[:-1] + "\0" if path.endswith("/") else path + "\1"
+        return [text for text, rule in self._rules if rule.fullmatch(marked)]
+
+
+def _compile(pattern: str) -> re.Pattern[str]:
+    """The result matches a path that is followed by \\0 for a folder, or \\1 for a file."""
+    pattern = re.sub(r"(\\.)| +\Z", r"\1", pattern.removeprefix("!"))
+    end = "\0" if pattern.endswith("/") else "[\0\1]"
+    pattern = pattern.removesuffix("/")
+    start = "" if "/" in pattern else _WILDCARDS["folders"]
+    return re.compile(start + _TOKEN.sub(_translate, pattern.removeprefix("/")) + end, re.DOTALL)
+
+
+def _translate(token: re.Match[str]) -> str:
+    if token["invalid"]:
+        raise re.error("a bracket is not closed, or a backslash is at the end")
+    if token["set"] is None:
+        return _WILDCARDS.get(token.lastgroup or "") or re.escape(token["escaped"] or token[0])
+    members = (
+        _CLASSES[name] if name else "-".join(map(re.escape, filter(None, ends)))
+        for name, *ends in _SET_MEMBER.findall(token["set"])
+    )
+    return f"(?!/)[{'^' if token['negated'] else ''}{''.join(members)}]"
+
+
+def ignore_pattern(path: str) -> str:
+    """Returns a pattern for one path below a source folder. It has ? for each special character."""
+    return "/" + re.sub(r"[^\w./=+-]", "?", path)

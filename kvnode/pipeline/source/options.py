@@ -1,0 +1,199 @@
+"""The options of a source. Those that decide which keys its files become are its *shape*.
+
+A shape comes from flags, and from the file .kvnode.yml in the source's folder. Whoever opens a pull
+request can change that file, and CI then reads it. So it can hold only these options, and none of
+them can reach outside the source or the prefix. The time that its patterns may take is limited for
+the same reason.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Annotated, Any, Literal
+
+import msgspec
+
+from kvnode.base.progress import Progress, no_progress
+from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
+from kvnode.pipeline.formats.detection import FORMATS
+from kvnode.pipeline.formats.key_template import KeyTemplate
+from kvnode.pipeline.keys import Exclusions
+from kvnode.pipeline.pattern_limits import check_size
+from kvnode.pipeline.source import python_data
+from kvnode.pipeline.source.decoding.text import check_encoding
+from kvnode.pipeline.source.finding.ignoring import IgnoreRules
+
+OPTIONS_FILE = ".kvnode.yml"
+STDIN = "-"
+PathName = str | os.PathLike[str]
+"""The path of a file or a directory."""
+
+
+class Shape(msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=True):
+    """`Files` describes the fields. None means that an option is not set."""
+
+    exact: bool | None = None
+    lists: Literal["json", "numbered", "padded"] | None = None
+    json_depth: Annotated[int, msgspec.Meta(ge=0)] | None = None
+    file_names: bool | None = None
+    empty_map: str | None = None
+    documents: str | tuple[Annotated[int, msgspec.Meta(ge=1)] | str, ...] | None = None
+    key_template: str | None = None
+    value_field: str | None = None
+    encoding: str | None = None
+    ignore: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()  # as for `plan`; only OPTIONS_FILE sets it
+
+    @property
+    def has_numbered_lists(self) -> bool:
+        """Whether each item of a list gets a key."""
+        return self.lists in ("numbered", "padded")
+
+    def is_json_at(self, depth: int | None) -> bool:
+        """Returns whether a map is one value. `depth` is None for the folders above documents."""
+        return depth is not None and self.json_depth is not None and depth >= self.json_depth
+
+    def check(self) -> None:
+        """Raises OptionError if the options contradict each other."""
+        if self.exact and self.empty_map is not None:
+            raise OptionError("--empty-map changes a value, so it can't be used with --exact")
+        if self.value_field is not None and not self.key_template:
+            raise OptionError("--value-field needs --key-template, which builds each row's key")
+
+
+NO_OPTIONS = Shape()
+
+
+def make_shape(options: Any) -> Shape:
+    """Checks options that are named as in the file. Errors: PipelineError."""
+    try:
+        shape = msgspec.convert(options, Shape)
+    except msgspec.ValidationError as error:
+        known = ", ".join(Shape.__struct_encode_fields__)
+        raise OptionError(f"invalid option: {error} (the options are {known})") from None
+    if isinstance(shape.documents, str) and shape.documents != "all":
+        shape = msgspec.structs.replace(shape, documents=(shape.documents,))
+    if shape.documents == ():
+        raise OptionError("invalid option: documents must name at least one")
+    if shape.key_template is not None:
+        KeyTemplate(shape.key_template)  # checks the syntax
+    if shape.encoding is not None:
+        check_encoding(shape.encoding)
+    IgnoreRules(shape.ignore)  # checks the patterns
+    check_size(shape.exclude, "exclude")
+    Exclusions(b"", shape.exclude)  # checks the syntax
+    return shape
+
+
+def combine(first: Shape, second: Shape) -> Shape:
+    """Returns the options of both, except their patterns. Errors: PipelineError."""
+    options = {}
+    for field in msgspec.structs.fields(Shape):
+        first_value, second_value = getattr(first, field.name), getattr(second, field.name)
+        if field.name not in ("ignore", "exclude") and second_value is not None:
+            if first_value not in (None, second_value):
+                raise PipelineError(
+                    f"{field.encode_name} is set differently by a flag or another "
+                    f"{OPTIONS_FILE}; remove one"
+                )
+            options[field.name] = second_value
+    return msgspec.structs.replace(first, **options)
+
+
+@dataclass(frozen=True)
+class ReadOptions:
+    """The arguments of `plan` that concern any source.
+
+    checks_files: parse a file even if it is stored as one value.
+    schema: the validator of a JSON Schema, or None.
+    """
+
+    prefix: bytes
+    record_bytes_max: int
+    progress: Progress = no_progress
+    shape: Shape = NO_OPTIONS
+    override: bool = False
+    skip_invalid: bool = False
+    checks_files: bool = False
+    schema: Any = None
+
+
+class Files:
+    """A source that consists of files and directories. The path "-" is standard input.
+
+    format: jsonl, csv, yaml, json, toml, ini, env, properties, files, consul or etcdctl. By
+        default, each file's extension and content decide. Tables and JSONL may be compressed
+        with gzip. The format `files` never decompresses.
+    strip_newline: for the format `files`, drop one newline at the end of each value.
+    allow_encrypted: read encrypted files and values, and pointers such as those of Git LFS, as
+        they are.
+    allow_links: follow links that lead out of the source.
+
+    The other options shape the keys. A file .kvnode.yml in the source directory may set them too.
+
+    exact: store each value as JSON, and escape ~ and / in names as ~0 and ~1. With the same option,
+        `export` and `Mirror.nested` then return the data unchanged.
+    lists: "json" makes a list one value, which is the default. "numbered" gives each item a key.
+        So does "padded", but with numbers of equal width, so that the keys sort as the items do.
+    json_depth: a map or list that is this deep in its document becomes one JSON value.
+    file_names: False leaves the names of files and folders out of the keys.
+    empty_map: the value of an empty map, instead of {}.
+    documents: the documents to read from a multi-document file: "all", or a list of numbers from
+        1 and names of Spring's profiles. A name also selects the documents without a profile.
+    key_template: read CSV, JSONL and JSON arrays as tables, and build each row's key from its
+        fields, as in "{region}/{sku}". The value is the row as JSON.
+    value_field: store only this field of each row, as for a sheet of names and values.
+    encoding: that of tables, INI, env and properties files without a byte order mark, such as
+        "windows-1252". The default is UTF-8.
+    ignore: gitignore patterns of files and folders to leave out.
+    """
+
+    def __init__(
+        self,
+        *paths: PathName,
+        format: str | None = None,
+        strip_newline: bool = False,
+        allow_encrypted: bool = False,
+        allow_links: bool = False,
+        exact: bool | None = None,
+        lists: str | None = None,
+        json_depth: int | None = None,
+        file_names: bool | None = None,
+        empty_map: str | None = None,
+        documents: str | list[int | str] | None = None,
+        key_template: str | None = None,
+        value_field: str | None = None,
+        encoding: str | None = None,
+        ignore: str | Iterable[str] = (),
+    ) -> None:
+        check_switches(
+            strip_newline=strip_newline, allow_encrypted=allow_encrypted, allow_links=allow_links
+        )
+        python_data.check_paths(paths)
+        self.paths = [os.fspath(path) for path in paths]
+        self.format = format
+        self.strip_newline = strip_newline
+        self.allow_encrypted = allow_encrypted
+        self.allow_links = allow_links
+        self.shape = make_shape(
+            {
+                "exact": exact,
+                "lists": lists,
+                "json-depth": json_depth,
+                "file-names": file_names,
+                "empty-map": empty_map,
+                "documents": documents,
+                "key-template": key_template,
+                "value-field": value_field,
+                "encoding": encoding,
+                "ignore": [ignore] if isinstance(ignore, str) else list(ignore),
+            }
+        )
+        if format not in (None, *FORMATS):
+            raise OptionError(f"unknown format {format}; use one of {', '.join(FORMATS)}")
+        if strip_newline and format != "files":
+            raise OptionError("--strip-newline needs --format files")
+        if self.paths.count(STDIN) > 1:
+            raise OptionError("standard input (-) can be read only once")

@@ -1,0 +1,135 @@
+"""Finds out the format of a file, decodes it as that format requires, and calls its reader."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from io import BytesIO
+from itertools import islice
+from typing import NamedTuple
+
+from kvnode.pipeline.formats import detection, dumps, jsonl, tables
+from kvnode.pipeline.formats.key_template import KeyTemplate
+from kvnode.pipeline.formats.reading import FormatError, Row
+from kvnode.pipeline.source.decoding import encrypted_or_pointer, other_formats
+from kvnode.pipeline.source.decoding.content import Content
+from kvnode.pipeline.source.decoding.text import LINE_CHARACTERS_DEFAULT, Text
+from kvnode.pipeline.source.options import Files, Shape
+from kvnode.pipeline.source.parsing import partitions
+from kvnode.pipeline.source.parsing.settings import parse_alone
+from kvnode.pipeline.source.parsing.table_hints import with_table_hint
+
+EXTRACT_ROWS = "if the rows are inside a document, extract them first, as with `jq .items`"
+_NOT_A_TABLE = (
+    f"this is a JSON document, and not a table; {EXTRACT_ROWS}; "
+    "if it holds settings, rename it to end in .yml"
+)
+_ONLY_ROWS_IN_GZIP = (
+    "gzip is read only for JSONL, and for tables with --key-template; "
+    "decompress this file with `gzip -dc FILE > OUTPUT`"
+)
+_RECORD_START = re.compile(r'\{ *"key": *"[^"]*+", *"value(_b64)?": *"')
+_ESCAPED_BYTES_MAX = 8  # JSON writes a byte as up to six characters
+
+Rows = Iterator[Row | FormatError]
+
+
+class Opened(NamedTuple):
+    """A file of settings, which has no `rows`, or a stream. Reading that may raise FormatError."""
+
+    format: str
+    text: Text
+    rows: Rows | None = None
+    is_table: bool = False
+
+
+class FileParser:
+    """Opens the files of one source. Errors of all methods: FormatError."""
+
+    def __init__(self, files: Files, shape: Shape, record_bytes_max: int) -> None:
+        self._files = files
+        self._encoding = shape.encoding or "UTF-8"
+        self._line_max = max(LINE_CHARACTERS_DEFAULT, _ESCAPED_BYTES_MAX * record_bytes_max)
+        self._template = None
+        if shape.key_template:
+            self._template = KeyTemplate(shape.key_template, shape.value_field, bool(shape.exact))
+
+    def open(self, content: Content, path: str, is_over_settings: bool) -> Opened:
+        """`is_over_settings` says that the file is a layer over settings."""
+        # The name of other .gz files says nothing: `export -o a.yml.gz` writes plain JSONL.
+        name = detection.without_gzip_suffix(path) if content.is_compressed else path
+        format = self._files.format or detection.by_name(name)
+        self.refuse_encrypted(BytesIO(content.start).readline())  # a later row may hold such a file
+        if reason := other_formats.explain(content.start, "" if format else name):
+            raise FormatError(0, reason)
+        text = self.decode(content, format)
+        if not format and detection.is_csv(name):
+            format = detection.by_start(text.start) or "csv"  # `export -o a.csv` writes JSONL
+        elif not format and is_over_settings and not text.start.strip():
+            format = "yaml"  # as from a failed <(sops -d prod.yml)
+        format = format or detection.by_start(text.start)
+        if self._template and format in (None, "csv", "jsonl", "json"):
+            return _open_table(text, format, path, self._template)
+        if format == "jsonl":
+            return Opened(format, text, _read_records(text))
+        if format is None:
+            reason = f"the format is unknown; give --format ({', '.join(detection.FORMATS)})"
+            raise with_table_hint(FormatError(0, reason, unreadable=True), text, format)
+        if format == "csv":
+            raise with_table_hint(FormatError(1, "CSV has no keys"), text, format)
+        if content.is_compressed:
+            raise FormatError(0, _ONLY_ROWS_IN_GZIP)
+        return self._open_whole(text, format)
+
+    def decode(self, content: Content, format: str | None) -> Text:
+        """Applies --encoding if the format allows for it."""
+        is_table = self._template and format in ("json", "jsonl")
+        has_choice = is_table or format in (None, "csv", "ini", "env", "properties")
+        encoding = self._encoding if has_choice else None
+        return Text(content.start, content.rest, encoding, self._line_max)
+
+    def refuse_encrypted(self, data: bytes) -> None:
+        """Refuses ciphertext and pointers, unless those are allowed."""
+        if not self._files.allow_encrypted and (what := encrypted_or_pointer.explain(data)):
+            reason = f"this file is {what}, or add --allow-encrypted to publish it as it is"
+            raise FormatError(0, reason, unreadable=True)
+
+    def _open_whole(self, text: Text, format: str) -> Opened:
+        whole = text.peek()
+        if "ENC[" in whole:  # SOPS leaves its mark at the end
+            self.refuse_encrypted(whole.encode())
+        if not self._files.format and format in ("yaml", "json"):
+            if format == "json" and _RECORD_START.match(whole):
+                raise FormatError(1, "this looks like JSONL; give --format jsonl, or --format json")
+            format = detection.by_content(whole) or format
+        read_dump = {"consul": dumps.read_consul, "etcdctl": dumps.read_etcdctl}.get(format)
+        return Opened(format, text, read_dump(whole) if read_dump else None)
+
+
+def _open_table(text: Text, format: str | None, path: str, template: KeyTemplate) -> Opened:
+    first = text.start.lstrip()[:1]
+    format = format or {"[": "json", "{": "jsonl"}.get(first, "csv")
+    if format == "json" and first != "[":  # many programs write JSONL into files named .json
+        format, start = "jsonl", text.first_line()
+        names = set(tables.json_fields(start))
+        if not names or (tables.is_one_object(start) and not names >= {*template.fields}):
+            # Such as an API's error, saved as a part. A syntax error is the more useful message.
+            faults = parse_alone(text.peek().encode(), "json", path).invalid
+            raise faults[0] if faults else FormatError(0, _NOT_A_TABLE)
+    partitions.check_columns(path, text, format)
+    if format == "csv":
+        return Opened(format, text, tables.read_csv(text.start, text.lines(), template), True)
+    if format == "jsonl":
+        return Opened(format, text, tables.read_jsonl(text.lines(), template), True)
+    # An array holds rows as JSONL does, whereas "json" would stand for settings.
+    return Opened("jsonl", text, tables.read_array(text.peek(), template), True)
+
+
+def _read_records(text: Text) -> Rows:
+    """If the first line is other JSON than a record, its problem gets advice."""
+    first = next(jsonl.read(text.first_line().split("\n")), None)
+    if isinstance(first, FormatError) and first.reason.startswith("not a record"):
+        yield with_table_hint(first, text, "jsonl")
+        yield from islice(jsonl.read(text.lines()), 1, None)
+    else:
+        yield from jsonl.read(text.lines())

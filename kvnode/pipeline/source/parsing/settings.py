@@ -1,0 +1,107 @@
+"""Parses a file of settings, and chooses among its documents.
+
+Spring keeps *profiles* as the documents of one file. Each document names the profiles that it is
+for, as in `spring.config.activate.on-profile: docker`. One that names none is for all of them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from importlib import import_module
+from pathlib import Path
+
+from kvnode.pipeline.errors import PipelineError, Problem
+from kvnode.pipeline.formats.reading import Allowance, FormatError
+from kvnode.pipeline.formats.tree import LIST, MAP, TOO_DEEP, Input, Node, Parsed
+from kvnode.pipeline.source.decoding.text import Text
+from kvnode.pipeline.source.parsing.invisible_characters import check_names
+
+_ACTIVATION = re.compile(
+    r"spring\.(profiles|config\.activate\.on[-_]?(profile|(.*)))(\[\d+\])?", re.I
+)
+
+
+def parse_settings(source: Input, format: str) -> Parsed:
+    """Errors: FormatError."""
+    # Loading the libraries of all formats would take longer than most imports.
+    reader = import_module(f"kvnode.pipeline.formats.{format}_files")
+    try:
+        parsed: Parsed = reader.parse(source)
+    except RecursionError:
+        raise FormatError(1, TOO_DEEP) from None
+    if not source.syntax_only:
+        check_names(parsed, source.text)
+    return parsed
+
+
+def parse_alone(data: bytes, format: str, path: str, syntax_only: bool = False) -> Parsed:
+    """Parses a file that is no part of a source. All its faults are in `invalid`."""
+    try:
+        source = Input(Text(data).peek(), path, 0, Allowance(len(data)), syntax_only)
+        parsed = parse_settings(source, format)
+    except FormatError as error:
+        return Parsed(invalid=[error])
+    for _, name, _, later in parsed.repeats:
+        reason = f"the name {name} is given twice, and programs may take either value; remove one"
+        parsed.invalid.append(FormatError(parsed.line_of(later), reason))
+    return parsed
+
+
+def read_map(path: str, format: str) -> Node:
+    """Reads a file that holds one map, such as a schema. Errors: PipelineError, OSError."""
+    parsed = parse_alone(Path(path).read_bytes(), format, path)
+    root, *others = parsed.roots or [Node(MAP, {}, file=0, line=1)]
+    if parsed.invalid or others or root.kind is not MAP:
+        error = next(iter(parsed.invalid), FormatError(1, "expected one map"))
+        raise PipelineError(str(Problem(path, error.line, error.reason)))
+    return root
+
+
+def choose_documents(
+    roots: list[Node], choice: str | tuple[int | str, ...] | None
+) -> tuple[list[Node], set[str]]:
+    """Returns the documents to read, and the profiles that the file names. Errors: FormatError."""
+    if choice is None and len(roots) > 1:
+        raise FormatError(
+            roots[1].line,
+            f"another document follows the one in line {roots[0].line}; choose with --documents, "
+            "such as --documents 1 or the name of a Spring profile, or use --format files",
+        )
+    if not roots or not isinstance(choice, tuple):
+        return roots, set()
+    numbers = [item for item in dict.fromkeys(choice) if isinstance(item, int)]
+    profiles = {item for item in choice if isinstance(item, str)}
+    if len(roots) == 1 and 1 in numbers:  # a folder may have such files beside the others
+        numbers = [1]
+    if max(numbers, default=0) > len(roots):
+        raise FormatError(
+            1, f"--documents names {max(numbers)}, but this file has only {len(roots)}"
+        )
+    named: set[str] = set()
+    if profiles:
+        for number, root in enumerate(roots, 1):
+            conditions = [*_conditions(root, "")]
+            named.update(term.lstrip("!") for terms in conditions for term in terms)
+            if not conditions or any(
+                all((term.lstrip("!") in profiles) != term.startswith("!") for term in terms)
+                for terms in conditions
+            ):
+                numbers.append(number)
+        numbers = sorted(set(numbers))
+    return [roots[number - 1] for number in numbers], named
+
+
+def _conditions(node: Node, path: str) -> Iterator[list[str]]:
+    """Yields ["a"] and ["b", "!c"] for a document whose profiles are `a | b & !c`."""
+    if node.kind is MAP:
+        for name, child in node.value.items():
+            if path or name.startswith("spring"):
+                yield from _conditions(child, f"{path}.{name}" if path else name)
+    elif activation := _ACTIVATION.fullmatch(path):
+        for item in node.value if node.kind is LIST else [node]:
+            if activation[3] or not isinstance(item.value, str) or "(" in item.value:
+                reason = "this condition is not supported, so give --documents only numbers"
+                raise FormatError(item.line, reason)
+            for alternative in re.split("[,|]", item.value.replace(" ", "")):
+                yield alternative.split("&")

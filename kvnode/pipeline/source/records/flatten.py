@@ -1,0 +1,121 @@
+"""Turns a tree into records: `db: {port: 5432}` becomes the key db/port with the value 5432.
+
+A value is the text that its author wrote, so 0123, off and 1.10 stay as they are. A `Shape` decides
+what becomes of lists, deep subtrees and empty maps. With `exact`, each value is JSON instead.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from kvnode.client.recipes.nested_data import escape_name, is_numbered, item_names
+from kvnode.pipeline.formats.reading import Allowance, FormatError
+from kvnode.pipeline.formats.tree import (
+    AMBIGUOUS,
+    BINARY,
+    LIST,
+    MAP,
+    TOO_DEEP,
+    Node,
+    as_json,
+    children,
+)
+from kvnode.pipeline.keys import key_below
+from kvnode.pipeline.source.contents import Record
+from kvnode.pipeline.source.options import Shape
+
+_LOSES_TYPE = (
+    "a value such as yes, off, 0644, .inf or !!binary would come back as text, which --exact "
+    "does not allow; write true, false or a decimal number, or put it in quotes"
+)
+
+
+@dataclass
+class Flattened:
+    """The records of a tree, its numbered lists with their keys, and its invalid nodes."""
+
+    records: list[Record] = field(default_factory=list)
+    lists: list[tuple[bytes, Node]] = field(default_factory=list)
+    invalid: list[tuple[Node, str]] = field(default_factory=list)
+
+
+def flatten(root: Node, prefix: bytes, shape: Shape, allowance: Allowance) -> Flattened:
+    """`root` is a document, or the folders above documents. Errors: FormatError."""
+    result = Flattened()
+    add_record = result.records.append
+    is_exact = shape.exact
+
+    def add_entries(parent: Node, folder: bytes, depth: int | None) -> None:
+        """`depth` is that of `parent` in its document. It is None for the folders above."""
+        if parent.kind is LIST:
+            result.lists.append((folder[:-1], parent))
+            entries = zip(item_names(len(parent.value), shape.lists), parent.value, strict=True)
+        else:
+            entries = parent.value.items()
+        allowance.charge((len(folder) - len(prefix)) * len(parent.value), parent.line)
+        errors = "surrogateescape" if depth is None else "strict"  # a file's name may be any bytes
+        for text, node in entries:
+            try:
+                name = text.encode("utf-8", errors)
+                if is_exact:
+                    key = folder + escape_name(name)
+                elif parent is not root:
+                    key = folder + name
+                else:
+                    key = key_below(prefix, name) if name else b""
+                value = node.value
+                if type(value) is str and not is_exact:
+                    add_record(Record(key, value.encode(), node.file, node.line, node.column))
+                    continue
+                own_depth = 0 if node.is_document else None if depth is None else depth + 1
+                if not _is_folder(node, own_depth, shape):
+                    add_value(key, node, own_depth)
+                elif parent is root and not is_exact:
+                    add_entries(node, key_below(prefix, name + b"/"), own_depth)
+                else:
+                    add_entries(node, key + b"/", own_depth)
+            except UnicodeEncodeError:
+                result.invalid.append((node, "a \\u escape is not a valid character"))
+
+    def add_value(key: bytes, node: Node, depth: int | None) -> None:
+        if is_exact and (lossy := _find_lossy(node)):
+            result.invalid.append((lossy, _LOSES_TYPE))
+            return
+        if node.kind is BINARY:
+            value = node.value
+        elif node.kind is MAP and shape.empty_map is not None and not shape.is_json_at(depth):
+            value = shape.empty_map.encode()
+            allowance.charge(len(value), node.line)
+        else:
+            value = as_json(node)
+        if node.kind is LIST and shape.has_numbered_lists and not shape.is_json_at(depth):
+            result.lists.append((key, node))  # it is empty
+        add_record(Record(key, value, node.file, node.line, node.column))
+
+    try:
+        add_entries(root, prefix, 0 if root.is_document else None)
+    except RecursionError:
+        raise FormatError(1, TOO_DEEP) from None
+    return result
+
+
+def _is_folder(node: Node, depth: int | None, shape: Shape) -> bool:
+    """Returns whether a node is a map or a list whose entries get their own keys."""
+    is_list = node.kind is LIST and shape.has_numbered_lists
+    if not (node.kind is MAP or is_list) or shape.is_json_at(depth):
+        return False
+    # A folder exists only through its keys, so an empty one vanishes. That suits an empty document
+    # or numbered list. But an exact import must get them back, so it stores {} or [].
+    if not node.value:
+        return not shape.exact and (node.is_document or is_list or depth is None)
+    # An export would take the keys of {"0": a, "1": b} for a list. So that map stays one value.
+    return is_list or not (
+        shape.exact and depth is not None and is_numbered(node.value, shape.lists)
+    )
+
+
+def _find_lossy(node: Node) -> Node | None:
+    """Returns a node that JSON can hold only as a string, although it is none."""
+    if node.kind is AMBIGUOUS or node.kind is BINARY:
+        return node
+    return next(filter(None, map(_find_lossy, children(node))), None)
