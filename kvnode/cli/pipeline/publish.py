@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Iterable, Iterator
@@ -40,6 +41,9 @@ if TYPE_CHECKING:
     from kvnode.pipeline import Files, Plan
     from kvnode.pipeline.recorded_past import RecordedPast
 
+_OBJECTS_PER_COLLECTION = 1_000_000
+"""A source is a large tree without cycles, which Python's default of 700 would search often."""
+
 
 @command("[PATH|-]...", PREFIX, *FILE_FLAGS)
 def validate(args: Args) -> None:
@@ -57,7 +61,7 @@ def validate(args: Args) -> None:
     """
     from kvnode import pipeline
 
-    with _source_faults(args):
+    with _reading_source(args):
         validated = pipeline.validate(
             _files(args),
             prefix=args.prefix,
@@ -204,7 +208,7 @@ def _plan_import(
             raise Fault(f"{given[0]} needs --source-endpoints", EXIT_ARGS)
         else:
             source = _files(args)
-        with _source_faults(args):
+        with _reading_source(args):
             plan = pipeline.plan(
                 client,
                 source,
@@ -271,9 +275,12 @@ def _files(args: Args) -> Files:
 
 
 @contextmanager
-def _source_faults(args: Args) -> Iterator[None]:
+def _reading_source(args: Args) -> Iterator[None]:
+    """Pauses the garbage collector, and turns a SourceError into a Fault."""
     from kvnode.pipeline import SourceError
 
+    thresholds = gc.get_threshold()
+    gc.set_threshold(_OBJECTS_PER_COLLECTION)
     try:
         yield
     except SourceError as error:
@@ -292,6 +299,8 @@ def _source_faults(args: Args) -> Iterator[None]:
         elif any(path.endswith("plan") for path in args.positional):
             hint = "`kvnode import --plan FILE` publishes a saved plan"
         raise Fault(error.flag_text, EXIT_IO if unreadable else EXIT_INPUT, hint) from None
+    finally:
+        gc.set_threshold(*thresholds)
 
 
 def _has_piped_input() -> bool:

@@ -31,6 +31,8 @@ def parse(source: Input) -> Parsed:
     names = [("", 0)]  # each name, with the number of its table's name
 
     def build(value: Any, number: int) -> Node:
+        if type(value) is str:
+            return Node(STRING, value, file, 0, number)
         if type(value) is dict:
             entries = {}
             for name, item in value.items():
@@ -58,7 +60,8 @@ def parse(source: Input) -> Parsed:
 
 
 def _check_size(text: str) -> None:
-    if deep := re.search(rf"{_NAME_START}(?:{_PART}\.){{{_DOTS_MAX + 1}}}", text):
+    has_dots = re.search(rf"\.(?:[^.\n]*+\.){{{_DOTS_MAX}}}", text)  # a much faster search
+    if deep := has_dots and re.search(rf"{_NAME_START}(?:{_PART}\.){{{_DOTS_MAX + 1}}}", text):
         raise FormatError(line_at(text, deep.start()), tree.TOO_DEEP)
     if text.count(".") > _DOTTED_TABLES_MAX:
         tables = set(re.findall(rf"{_NAME_START}((?:{_PART}\.)++){_PART}[=\]]", text))
