@@ -190,6 +190,6 @@ def test_libuuid_has_its_own_licence(folder: Path) -> None:
 
 
 def test_the_rust_crates_have_their_licences(folder: Path) -> None:
-    """These belong to bcrypt, cryptography, obstore, pyrage and rpds-py."""
-    for crate in ("blowfish", "asn1", "object_store", "age", "archery"):
+    """These belong to bcrypt, cryptography, obstore, pyrage and jsonschema-rs."""
+    for crate in ("blowfish", "asn1", "object_store", "age", "fancy-regex"):
         assert any(folder.glob(f"licenses/crates/{crate}-[0-9]*/*")), crate

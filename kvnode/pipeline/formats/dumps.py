@@ -9,7 +9,7 @@ from typing import TypeVar
 import msgspec
 
 from kvnode.pipeline.formats.json_files import places_of
-from kvnode.pipeline.formats.reading import FormatError, Row
+from kvnode.pipeline.formats.reading import FormatError, Row, name_cause
 
 T = TypeVar("T")
 
@@ -63,7 +63,7 @@ def _decode(text: str, kind: type[T], expected: str, line: int = 1) -> T:
     try:
         return msgspec.json.decode(text, type=kind, strict=False)
     except (msgspec.DecodeError, RecursionError) as error:
-        line += split_at_error(text, error)[0] - 1
+        line += explain_error(text, error)[0] - 1
         raise FormatError(line, f"not {expected}: {error}", text) from None
 
 
@@ -82,8 +82,9 @@ def locate_items(text: str, items: list[msgspec.Raw]) -> Iterator[tuple[int, int
     return ((line, column, current) for line, column in places_of(text, starts()))
 
 
-def split_at_error(text: str, error: Exception) -> tuple[int, bytes]:
-    """Returns the line of an error that msgspec has found in `text`, and what follows it."""
+def explain_error(text: str, error: Exception) -> tuple[int, str]:
+    """Returns the line and the cause of an error that msgspec has found in `text`."""
     match = re.search(r"\(byte (\d+)\)", str(error))
     data, offset = text.encode(), int(match[1]) if match else 0
-    return data.count(b"\n", 0, offset) + 1, data[offset:]
+    rest = data[offset:].decode(errors="ignore") if match else ""
+    return data.count(b"\n", 0, offset) + 1, name_cause(rest, error)

@@ -16,7 +16,7 @@ from dotenv.parser import Binding, parse_stream
 from kvnode.base.errors import CallerError
 from kvnode.client.recipes.nested_data import Pairs
 from kvnode.pipeline.errors import PipelineError
-from kvnode.pipeline.formats.reading import FormatError, refuse_long_spaces
+from kvnode.pipeline.formats.reading import FormatError, line_at
 from kvnode.pipeline.formats.tree import MAP, STRING, Input, Node, Parsed
 from kvnode.sidecar.variables import as_variables
 
@@ -36,7 +36,8 @@ def parse(source: Input) -> Parsed:
     """Errors: FormatError."""
     whole = source.text
     blanked = _LEADING_BOMS.sub(lambda boms: " " * len(boms[0]), whole)
-    refuse_long_spaces(blanked)
+    if spaces := re.search(r"[^\S\r\n]{500}", blanked):  # the parser would take quadratic time
+        raise FormatError(line_at(whole, spaces.start()), "500 or more spaces in a row")
     entries: dict[str, Node] = {}
     parsed = Parsed()
 

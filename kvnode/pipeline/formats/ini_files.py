@@ -1,7 +1,7 @@
 """Reads INI files. A section is a map, and all values are text.
 
-Dialects differ, so nothing is interpreted: quotes and %(name)s stay, and [DEFAULT] is a section
-like any other. Where a dialect would read a line differently, the line is refused.
+Dialects differ, so little is interpreted: a value loses the quotes around it, but %(name)s and
+backslashes stay, and [DEFAULT] is a section like any other. An ambiguous line is refused.
 """
 
 from __future__ import annotations
@@ -11,19 +11,20 @@ import io
 import re
 from collections.abc import Iterator
 
-from kvnode.pipeline.formats.reading import FormatError, refuse_long_spaces
+from kvnode.pipeline.formats.reading import FormatError
 from kvnode.pipeline.formats.tree import MAP, STRING, Input, Node, Parsed
 
 _TOP = "\0"  # stands for the names before the first section; no text has this character
-_AMBIGUOUS = re.compile(
-    r"""(?P<comment>\A(?!["'].*["']\Z).*?[ \t][;#]|\A;)|\A.+\n+[\w.-]+ *=(?!=)"""
-)
+_QUOTED = re.compile(r"""(["'])(?:(?!\1).)*\1""")
+_AMBIGUOUS = re.compile(r"(?P<comment>;|.*?[ \t][;#])|.+\n+[\w.-]+ *=(?!=)")
 
 
 class _Parser(configparser.RawConfigParser):
     """Puts its line before each name, which also keeps repeated names apart."""
 
     SECTCRE = re.compile(r"\[(?P<header>.+?)\]\s*(?:[;#].*)?$")
+    # Any line matches, because listing invalid ones takes quadratic time. A value keeps its =.
+    OPTCRE = re.compile(r"(?P<option>.[^=:]*)(?P<vi>)(?P<value>.*)")
 
     def __init__(self) -> None:
         super().__init__(default_section="\n", interpolation=None)
@@ -44,32 +45,31 @@ class _Parser(configparser.RawConfigParser):
 
 def parse(source: Input) -> Parsed:
     """Errors: FormatError."""
-    refuse_long_spaces(source.text)
     parser = _Parser()
     try:
         parser.read_file(parser.lines(source.text))
     except configparser.DuplicateSectionError as error:
         reason = f"the section {error.section} is given twice; merge them, or remove one"
         raise FormatError(parser.line, reason) from None
-    except configparser.ParsingError as error:
-        reason = "not INI: expected [SECTION] or NAME = VALUE"
-        raise FormatError(error.errors[0][0] - 1, reason) from None
     parsed = Parsed()
     top: dict[str, Node] = {}
     for section, section_line in zip(parser.sections(), parser.section_lines, strict=False):
         entries = top if section == _TOP else {}
-        for numbered_name, value in parser.items(section):
+        for numbered_name, rest in parser.items(section):
             line, _, name = numbered_name.partition(" ")
-            if not name:
-                parsed.invalid.append(FormatError(int(line), "the name is empty"))
-            elif not source.syntax_only and (match := _AMBIGUOUS.match(value)):
+            if rest[:1] not in ("=", ":") or name[0] in "=:":
+                raise FormatError(int(line), "not INI: expected [SECTION] or NAME = VALUE")
+            value = rest[1:].lstrip(" \t")
+            is_quoted = _QUOTED.fullmatch(value)
+            if not (is_quoted or source.syntax_only) and (match := _AMBIGUOUS.match(value)):
                 reason = (
-                    "some programs read the end of this line as a comment; give it its own line"
+                    "this line may end with a comment; move that, or put the value in quotes"
                     if match["comment"]
                     else "the next name is indented, so it would continue this value; align it"
                 )
                 parsed.invalid.append(FormatError(int(line), reason, f"{name} = {value}"))
             else:
+                value = value[1:-1] if is_quoted else value
                 parsed.put(entries, name, Node(STRING, value, source.file, int(line)))
         if section != _TOP:
             parsed.put(top, section.strip(" \t"), Node(MAP, entries, source.file, section_line))

@@ -11,7 +11,7 @@ from typing import Any
 
 from kvnode.pipeline.errors import NAN_ADVICE
 from kvnode.pipeline.formats import tree
-from kvnode.pipeline.formats.reading import FormatError, line_at
+from kvnode.pipeline.formats.reading import FormatError, line_at, name_cause
 from kvnode.pipeline.formats.tree import LIST, MAP, NUMBER, STRING, Input, Node, Parsed
 
 # Each pattern also matches whole strings, such as "a \" b", so that the search skips them.
@@ -90,19 +90,14 @@ def parse(source: Input) -> Parsed:
 
 def _explain(text: str, error: json.JSONDecodeError) -> tuple[int, str]:
     """Returns the line and the cause of a syntax error."""
-    line, reason = error.lineno, error.msg
-    found = text[error.pos : error.pos + 2]
-    before = text[: error.pos + found.startswith(",")].rstrip()  # Python 3.13 points at the comma
-    if found in ("//", "/*") or found.startswith("#"):
-        reason = (
-            "JSON has no comments, so remove this one. "
-            "Only .NET's appsettings*.json may have them, and there they must be closed"
-        )
-    elif re.match(r",\s*[\]}]", text[len(before) - 1 :]):
-        line, reason = line_at(text, len(before)), "trailing comma; remove it"
-    elif not found[:1].isascii():
-        reason = f"U+{ord(found[0]):04X} is outside a string; use plain quotes and spaces"
-    return line, f"not JSON: {reason}"
+    rest = text[error.pos :]
+    before = text[: error.pos + rest.startswith(",")].rstrip()  # Python 3.13 points at the comma
+    if re.match(r",\s*[\]}]", text[len(before) - 1 :]):
+        return line_at(text, len(before)), "not JSON: trailing comma; remove it"
+    reason = name_cause(rest, error.msg if text.strip() else "the file is empty")
+    if rest.startswith(("//", "/*")):
+        reason += ". Only .NET's appsettings*.json may have them, and there they must be closed"
+    return error.lineno, f"not JSON: {reason}"
 
 
 def _blanked(match: re.Match[str]) -> str:

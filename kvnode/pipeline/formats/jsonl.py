@@ -13,6 +13,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from kvnode.client.recipes.nested_data import Pairs
+from kvnode.pipeline.formats.dumps import explain_error
 from kvnode.pipeline.formats.reading import FormatError, Row
 from kvnode.pipeline.keys import key_below
 
@@ -38,7 +39,7 @@ def read(lines: Iterable[str]) -> Iterator[Row | FormatError]:
             continue
         except msgspec.DecodeError as error:
             if text.strip():
-                yield FormatError(number, f"not JSON: {error}", text)
+                yield FormatError(number, f"not JSON: {explain_error(text, error)[1]}", text)
             continue
         key, value = line.key_b64, line.value_b64
         if (key is UNSET) == (line.key is UNSET):  # it has both forms, or neither

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, field
 from typing import Literal
 
 from msgspec import Struct
+
+from kvnode.pipeline.errors import NAN_ADVICE
 
 _EXPANSION_FACTOR = 100
 _EXPANSION_BYTES = 8 << 20
@@ -81,7 +82,12 @@ def line_at(text: str, position: int) -> int:
     return text.count("\n", 0, position) + 1
 
 
-def refuse_long_spaces(text: str) -> None:
-    """The parsers of env and INI take quadratic time for a run of spaces. Errors: FormatError."""
-    if spaces := re.search(r"[^\S\r\n]{500}", text):
-        raise FormatError(line_at(text, spaces.start()), "500 or more spaces in a row")
+def name_cause(rest: str, default: object) -> str:
+    """Explains a syntax error by the text where it is found. The libraries name no character."""
+    if not rest[:1].isascii():
+        return f"U+{ord(rest[0]):04X} is outside a string; use plain quotes and spaces"
+    if rest.startswith(("NaN", "Infinity")):
+        return f"a value is {'NaN' if rest[0] == 'N' else 'infinite'}; {NAN_ADVICE}"
+    if rest.startswith(("//", "/*", "#")):
+        return "JSON has no comments, so remove this one"
+    return str(default)

@@ -7,6 +7,7 @@ The fields of CSV are strings. JSON is never converted, so 1.10 keeps its digits
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -15,10 +16,9 @@ from itertools import count, repeat
 import msgspec
 
 from kvnode.client.recipes.nested_data import escape_name
-from kvnode.pipeline.errors import NAN_ADVICE
 from kvnode.pipeline.formats import csv_rows
 from kvnode.pipeline.formats.csv_rows import PADDING
-from kvnode.pipeline.formats.dumps import locate_items, split_at_error
+from kvnode.pipeline.formats.dumps import explain_error, locate_items
 from kvnode.pipeline.formats.key_template import KeyTemplate, describe_fields
 from kvnode.pipeline.formats.reading import FormatError, Row
 
@@ -133,10 +133,12 @@ def read_jsonl(lines: Iterable[str], template: KeyTemplate) -> Iterator[Row | Fo
 
 def read_array(text: str, template: KeyTemplate) -> Iterator[Row | FormatError]:
     """Reads a JSON array of rows. Errors: FormatError."""
+    if re.match(r"\s*\[\s*[^\s{\]]", text):
+        raise FormatError(1, "this array is no table: a row must be a JSON object")
     try:
         return _read_json(locate_items(text, _decode_array(text)), template)
     except _JSON_ERRORS as error:
-        raise FormatError(split_at_error(text, error)[0], _json_reason(error, text)) from None
+        raise FormatError(explain_error(text, error)[0], _json_reason(error, text)) from None
 
 
 def _read_json(
@@ -196,7 +198,5 @@ def _json_reason(error: Exception, text: str) -> str:
             return "the row is nested too deeply"
         case msgspec.ValidationError():
             return "a row must be a JSON object"
-        case _ if split_at_error(text, error)[1].startswith(b"NaN"):
-            return f"not JSON: a value is NaN; {NAN_ADVICE}"
         case _:
-            return f"not JSON: {error}"
+            return f"not JSON: {explain_error(text, error)[1]}"

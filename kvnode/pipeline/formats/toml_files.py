@@ -12,7 +12,7 @@ import msgspec
 import tomli
 
 from kvnode.pipeline.formats import tree
-from kvnode.pipeline.formats.reading import FormatError, line_at
+from kvnode.pipeline.formats.reading import FormatError, line_at, name_cause
 from kvnode.pipeline.formats.tree import LIST, MAP, NUMBER, STRING, Input, Node, Parsed
 
 _DOTS_MAX = 49  # the parser's time and memory grow with the square of a dotted name's length
@@ -26,7 +26,7 @@ _NAME = re.compile(r"""(?:^|[\[.{,])\s*("[^"]*"|'[^']*'|[\w-]+)\s*(?=[=.\]])""")
 
 def parse(source: Input) -> Parsed:
     """Errors: FormatError, RecursionError."""
-    text, file = source.text, source.file
+    text, file = source.text.replace("\r\n", "\n"), source.file  # as tomli counts positions
     _check_size(text)
     names = [("", 0)]  # each name, with the number of its table's name
 
@@ -52,9 +52,12 @@ def parse(source: Input) -> Parsed:
     try:
         root = build(tomli.loads(text, parse_float=str.encode), 0)
     except ValueError as error:
-        at = re.search(r"\(at line (\d+)", str(error))
-        line = int(at[1]) if at else text.rstrip().count("\n") + 1
-        raise FormatError(line, f"not TOML: {error}") from None
+        position = getattr(error, "pos", len(text.rstrip()))
+        found = text[position : position + 1]
+        reason = (
+            "a line ends with CR; use LF" if found == "\r" else name_cause(found.strip("#"), error)
+        )
+        raise FormatError(line_at(text.rstrip(), position), f"not TOML: {reason}") from None
     lines = cache(lambda: _lines_of(names, text))
     return Parsed([root], locate=lambda number: (lines()[number], 0))
 

@@ -9,17 +9,18 @@ from __future__ import annotations
 
 import base64
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 import yaml
-from yaml import AliasEvent, MappingEndEvent, ScalarEvent, SequenceEndEvent, SequenceStartEvent
-from yaml.cyaml import CParser  # type: ignore[attr-defined]
 
 from kvnode.pipeline.formats import tree
 from kvnode.pipeline.formats.reading import FormatError, line_at
 from kvnode.pipeline.formats.tree import LIST, MAP, NULL, STRING, Input, Node, Parsed, kind_of
 
+# PyYAML's stubs make each field of an event optional, so the events are used without their types.
+_events: Any = yaml
 _STANDARD_TAG = "tag:yaml.org,2002:"
 _TYPED_TAGS = {"int", "float", "bool", "null"}
 _OTHER_TAGS = {"str", "binary", "timestamp", "merge", "value", "map", "seq", "set", "omap", "pairs"}
@@ -91,7 +92,7 @@ class _Parser:
         self._source = source
         self._file = source.file
         self._is_strict = not source.syntax_only
-        self._next = CParser(source.text).get_event
+        self._next: Callable[[], Any] = yaml.CBaseLoader(source.text).get_event
         self._parsed = Parsed()
         self._anchors: dict[str, _Anchor] = {}
         self._unused_empty_anchors: dict[str, int] = {}  # the line of each
@@ -100,7 +101,7 @@ class _Parser:
 
     def documents(self) -> Parsed:
         while event := self._next():
-            if type(event) is yaml.DocumentStartEvent:
+            if type(event) is _events.DocumentStartEvent:
                 self._anchors.clear()
                 event = self._next()
                 root = self._build(event, event.start_mark, depth=0)
@@ -114,7 +115,7 @@ class _Parser:
     def _build(self, event: Any, mark: Any, depth: int) -> Node:
         """Returns the node that starts with `event`. `mark` is the location of its name."""
         node = Node(STRING, "", self._file, mark.line + 1, mark.column + 1)
-        if type(event) is AliasEvent:
+        if type(event) is _events.AliasEvent:
             target = self._alias(event.anchor, event.start_mark.line + 1)
             node.kind, node.value = target.kind, target.value
             return node
@@ -122,7 +123,7 @@ class _Parser:
         self._bytes += _NODE_BYTES
         if event.anchor:
             anchor = self._anchors[event.anchor] = _Anchor()  # a child may replace it
-        if type(event) is ScalarEvent:
+        if type(event) is _events.ScalarEvent:
             text = node.value = event.value
             self._bytes += len(text)
             if not event.style:
@@ -131,9 +132,9 @@ class _Parser:
                     self._check_spaces(text, event)
         elif depth >= _DEPTH_MAX:
             raise FormatError(node.line, tree.TOO_DEEP)
-        elif type(event) is SequenceStartEvent:
+        elif type(event) is _events.SequenceStartEvent:
             node.kind, node.value = LIST, []
-            while type(item := self._next()) is not SequenceEndEvent:
+            while type(item := self._next()) is not _events.SequenceEndEvent:
                 self._count_value()
                 node.value.append(self._build(item, item.start_mark, depth + 1))
         else:
@@ -148,10 +149,10 @@ class _Parser:
     def _entries(self, is_flow: bool, depth: int) -> dict[str, Node]:
         entries: dict[str, Node] = {}
         merged: dict[str, Node] = {}
-        while type(event := self._next()) is not MappingEndEvent:
+        while type(event := self._next()) is not _events.MappingEndEvent:
             self._count_value()
             mark = event.start_mark
-            if type(event) is ScalarEvent and not (event.anchor or event.tag):
+            if type(event) is _events.ScalarEvent and not (event.anchor or event.tag):
                 name = event.value
                 self._bytes += _NODE_BYTES + len(name)
             elif not isinstance(name := self._build(event, mark, depth).value, str):
@@ -162,7 +163,7 @@ class _Parser:
                 raise FormatError(mark.line + 1, "put text that starts with ? in quotes")
             node = self._build(self._next(), mark, depth)
             # Only a bare << merges. In quotes or through an alias, it is an ordinary name.
-            if name != "<<" or type(event) is not ScalarEvent or event.style:
+            if name != "<<" or type(event) is not _events.ScalarEvent or event.style:
                 self._parsed.put(entries, name, node)
                 continue
             for base in node.value if node.kind is LIST else [node]:
@@ -195,7 +196,7 @@ class _Parser:
 
     def _check_anchor(self, event: Any) -> None:
         """In &Abc123 the anchor takes the whole text, and in &Abc:123 it takes a part."""
-        if type(event) is ScalarEvent and not event.style:
+        if type(event) is _events.ScalarEvent and not event.style:
             mark, whole = event.start_mark, f"&{event.anchor}{event.value[:1]}"
             if self._source.text.startswith(whole, mark.index):
                 self._unused_empty_anchors[event.anchor] = mark.line + 1
@@ -204,10 +205,10 @@ class _Parser:
         line = event.start_mark.line + 1
         name = event.tag.removeprefix(_STANDARD_TAG)
         is_standard = name != event.tag and (name in _TYPED_TAGS or name in _OTHER_TAGS)
-        has_value = type(event) is not ScalarEvent or event.value or event.style
+        has_value = type(event) is not _events.ScalarEvent or event.value or event.style
         if self._is_strict and not (is_standard or (name == "!" and has_value)):
             raise FormatError(line, "unknown tag; put a value that starts with ! in quotes")
-        if type(event) is not ScalarEvent:
+        if type(event) is not _events.ScalarEvent:
             return
         node.kind = kind_of(node.value) if name in _TYPED_TAGS else STRING
         if name == "binary":

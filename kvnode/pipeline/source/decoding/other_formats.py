@@ -51,6 +51,7 @@ _BY_START = [
         (rb"\x04\x22\x4d\x18", _compressed("lz4")),
         (rb"\x1f\x8b", _compressed("gzip")),
         (rb"(\xef\xbb\xbf)?<\?xml\s", _XML),
+        (rb"(\xef\xbb\xbf)?\s*```", "in a code block of Markdown; remove the lines with ```"),
     ]
 ]
 _BY_EXTENSION = {"xml": _XML, "hcl": _HCL, "tf": _HCL, "tfvars": _HCL, "nomad": _HCL}

@@ -38,7 +38,7 @@ class IgnoreRules:
 
     def ignores(self, path: str) -> bool:
         """`path` is below the source folder. A folder's path ends with a slash."""
-        matching = self._rules and self._matching(path)
+        matching = self._matching(path) if self._rules else []
         self._used.update(matching)
         if is_ignored := bool(matching) and not matching[-1].startswith("!"):
             self.ignored.append(path)

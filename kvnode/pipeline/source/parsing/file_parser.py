@@ -68,6 +68,8 @@ class FileParser:
         elif not format and is_over_settings and not text.start.strip():
             format = "yaml"  # as from a failed <(sops -d prod.yml)
         format = format or detection.by_start(text.start)
+        if format == "jsonl" and re.match(r"\s*\[\s*\{", text.start):
+            raise FormatError(1, "this is a JSON array, and not JSONL; give --format json")
         if self._template and format in (None, "csv", "jsonl", "json"):
             return _open_table(text, format, path, self._template)
         if format == "jsonl":
