@@ -12,7 +12,6 @@ from __future__ import annotations
 import argparse
 import io
 import json
-import re
 import subprocess
 import sys
 import uuid
@@ -33,12 +32,11 @@ Leaves = dict[tuple[str | int, ...], Any]
 """Values by their path. The number of a list's item is an int."""
 
 EXTENSIONS = ".yml", ".yaml", ".json"
-COLUMNS = "before", "warnings", "if exact", "values", "guessed", "octal", "wrong"
+COLUMNS = "before", "warnings", "if exact", "values", "guessed", "wrong"
 LEGEND = """
 before, warnings, if exact: lines of warnings from --before, from this version, and with --exact
 guessed: values that differ without --exact
-octal: numbers such as 0644, which come back as text with a warning
-wrong: other values that differ with --exact"""
+wrong: values that differ with --exact"""
 
 
 def count_warnings(program: Sequence[str], folder: Path, *flags: str) -> str:
@@ -80,7 +78,7 @@ def read_folder(folder: Path) -> Leaves:
 
 def round_trips(client: kvnode.Client, folder: Path, exact: bool) -> Iterator[Leaves]:
     prefix = f"/real-trees/{uuid.uuid4().hex}/"
-    others = "*.properties", "*.env", "*.toml", "*.jsonl", "*.ndjson"
+    others = "*.properties", "*.env", "*.toml", "*.ini", "*.jsonl", "*.ndjson"
     source = pipeline.Files(folder, exact=exact, documents=[1], ignore=others)
     try:
         pipeline.plan(client, source, prefix=prefix).apply(atomic=False)
@@ -104,23 +102,23 @@ def differences(expected: Leaves, actual: Leaves) -> Leaves:
     }
 
 
-def compare(client: kvnode.Client, folder: Path) -> tuple[int, int | str, int, int]:
-    """Returns the last four of COLUMNS."""
+def compare(client: kvnode.Client, folder: Path) -> tuple[int, int | str, int | str]:
+    """Returns the last three of COLUMNS."""
     expected = read_folder(folder)
     guessed: int | str
     try:
         guessed = max(len(differences(expected, got)) for got in round_trips(client, folder, False))
     except pipeline.PipelineError:
         guessed = "refused"
-    octal, wrong = set(), set()
-    for actual in round_trips(client, folder, exact=True):
-        wrong |= actual.keys() - expected.keys()
-        for path, value in differences(expected, actual).items():
-            is_octal = re.fullmatch("0[0-9]+", str(value)) and int(value) == expected[path]
-            (octal if is_octal else wrong).add(path)
+    wrong = set()
+    try:
+        for actual in round_trips(client, folder, exact=True):
+            wrong |= actual.keys() - expected.keys() | differences(expected, actual).keys()
+    except pipeline.SourceError:  # as for 0644, which would come back as text
+        return len(expected), guessed, "refused"
     for path in wrong:
         print(f"{folder}: {path} differs", file=sys.stderr)
-    return len(expected), guessed, len(octal), len(wrong)
+    return len(expected), guessed, len(wrong)
 
 
 def print_row(name: str, *cells: object) -> None:
@@ -144,7 +142,7 @@ def main() -> int:
             warnings = count_warnings(CLI, folder), count_warnings(CLI, folder, "--exact")
             *counts, wrong = compare(client, folder)
             print_row(folder.name, before, *warnings, *counts, wrong)
-            has_failed |= bool(wrong)
+            has_failed |= wrong not in (0, "refused")
     print(LEGEND)
     return int(has_failed)
 

@@ -180,7 +180,7 @@ def test_likely_mistakes_are_errors(files: dict, source: Files, expected: str) -
 
 def test_patterns_that_change_nothing_are_no_mistakes() -> None:
     write_files("c", {"a.yml": "a: 1", "d/b.yml": "b: 1", ".kvnode.yml": "ignore: [absent.yml]"})
-    assert validate(Files("c", ignore=["d", "d/b.yml"])).keys == 1
+    assert validate(Files("c", ignore=["d", "d/b.yml", "*.md"])).keys == 1
 
 
 @pytest.mark.parametrize("extension", ["yml", "properties", "jsonl"])

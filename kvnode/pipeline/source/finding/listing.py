@@ -7,6 +7,7 @@ meant to be ignored, or prune keys that were meant to be excluded.
 from __future__ import annotations
 
 import os
+import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -80,7 +81,8 @@ def list_files(files: Files, shape: Shape) -> Listing:
     unused = [
         pattern
         for pattern in files.shape.ignore
-        if not any(folder_rules.has_used(pattern) for folder_rules, _ in rules.values())
+        if not re.fullmatch(r"\*\.\w+", pattern)  # a source need not have each type of file
+        and not any(folder_rules.has_used(pattern) for folder_rules, _ in rules.values())
     ]
     if unused and not finder.problems:
         finder.links.check_unchanged()
