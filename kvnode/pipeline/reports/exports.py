@@ -20,7 +20,7 @@ from typing import BinaryIO
 
 import msgspec
 
-from kvnode.base.files.folders import names_in
+from kvnode.base.files.folders import names_in, require_local
 from kvnode.base.files.safe_paths import closing_fd, locate, work_folder
 from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When
@@ -149,6 +149,7 @@ def _check_options(path: str, format: str, lists: str, prefix: bytes) -> None:
         raise OptionError(f"cannot export as {format}; use --format {', '.join(FORMATS)}")
     if lists not in LIST_FORMS:
         raise OptionError("--lists must be json, numbered or padded")
+    require_local(path, "export to a local path, and upload that")
     if format == "files" and (not path or (os.path.exists(path) and names_in(path))):
         raise OptionError("--format files needs a new or empty folder as its --output")
 
