@@ -421,6 +421,11 @@ class Code(IntEnum):
     # The member was removed, and has executed nothing. etcd's Go client repeats a write only after
     # this text, which is gRPC's own. Native clients get STOPPED, because older ones know that code.
     REMOVED = 74, Grpc.UNAVAILABLE, "there is no connection available"
+    METADATA_TOO_LONG = (
+        75,
+        Grpc.INVALID_ARGUMENT,
+        "kvnode: the metadata of a key is longer than 256 bytes: shorten it",
+    )
 
 
 STATUS = {code: code.status for code in Code}

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from kvnode.base.versions import FORMAT_FIRST, FORMAT_LEASE_OWNERS
+from kvnode.base.versions import FORMAT_FIRST, FORMAT_LEASE_OWNERS, FORMAT_METADATA
 
 TREE_META = 0  # small named values: applied index, revisions, configuration
 TREE_REVS = 1  # revision -> record, append-only
@@ -27,6 +27,7 @@ TREE_BLOCKS = 8  # the number of keys in each block of TREE_KEYS, and its change
 TREE_TAILS = 9  # continues TREE_KEYS for long keys that start alike
 TREE_STAMPS = 10  # the names of authors, and messages
 TREE_LEASE_OWNERS = 11  # who granted each lease
+TREE_METADATA = 12  # revision -> the metadata of that version of a key
 
 
 class TreeInfo(NamedTuple):
@@ -67,6 +68,7 @@ TREES = {
     TREE_TAILS: TreeInfo("tails", store_crc=False),
     TREE_STAMPS: TreeInfo("stamps", store_crc=False, entry_check=True, bucket=b"kvnode_stamps"),
     TREE_LEASE_OWNERS: TreeInfo("lease_owners", since_format=FORMAT_LEASE_OWNERS, entry_check=True),
+    TREE_METADATA: TreeInfo("metadata", since_format=FORMAT_METADATA, entry_check=True),
 }
 
 TREE_COUNT = len(TREES)

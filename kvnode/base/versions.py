@@ -48,6 +48,9 @@ FORMAT_INDEX_CHECKSUMS = 4
 FORMAT_PAGE_CHUNKS = 4
 """From this format on, a large record is cut into chunks of one page (_core/mvcc/records)."""
 
+FORMAT_METADATA = 4
+"""From this format on, a publication can set the metadata of a key (_core/mvcc/key_metadata)."""
+
 
 def require_readable(what: str, format: int) -> None:
     """Raises NewerFormatError if this kvnode can't read `what`, which has this format."""

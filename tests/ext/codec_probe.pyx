@@ -72,7 +72,8 @@ def check(int kind, bytes body not None, int64_t max_txn_ops=128, Py_ssize_t tim
 
 
 cdef dict put_view(const PutReq *r):
-    return {
+    optional = {} if r.metadata.p == NULL else {"metadata": bytes_of(r.metadata)}
+    return optional | {
         "key": bytes_of(r.key),
         "value": bytes_of(r.value),
         "lease": r.lease,
@@ -99,6 +100,7 @@ cdef dict range_view(const RangeReq *r):
         "max_create_revision": r.max_create_revision,
         "stamps": bool(r.stamps),
         "time_ms": r.time_ms,
+        "metadata": bool(r.metadata),
     }
 
 
@@ -269,6 +271,7 @@ def decode_watch(bytes body not None):
             "watch_id": q.watch_id,
             "fragment": q.fragment,
             "stamps": q.stamps,
+            "metadata": q.metadata,
         },
     )
 

@@ -13,11 +13,13 @@ import struct
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import NewerFormatError
+from kvnode.base.versions import FORMAT
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (
     EndSessions,
     Group,
     Poison,
+    Publish,
     Put,
     PutBatch,
     SessionClose,
@@ -33,17 +35,18 @@ ENDED_A_SESSION = (Code.OK, Kind.SESSION_CLOSE), (Code.OK, Kind.END_SESSIONS)
 OPENING = [
     Group([SessionOpen(7)], client=True),
     Group([PutBatch(tuple(Put(bytes([c]), b"v") for c in b"abcxyz"))]),
+    Group([Publish((Put(b"a", metadata=b"type"),))]),
 ]
 
 
 def entries_of(data: bytes) -> bytes:
-    opening = encode_entry(1, 1, OPENING)
+    opening = encode_entry(1, 1, OPENING, FORMAT)
     if data[0] & 1:
         whole = struct.pack("<QQII", 2, 1, 0, len(data) - 1) + data[1:]
     else:
         kind = KINDS[data[0] >> 1 & 0x1F if data[0] >> 1 < len(KINDS) else 0]
         poison = Group([Poison(int(kind), data[1:]), Put(b"after")], 7, 1, client=True)
-        whole = encode_entry(2, 1, [poison, poison])
+        whole = encode_entry(2, 1, [poison, poison], FORMAT)
     return opening + whole + encode_entry(3, 1, [Group([Put(b"end")], incarnation=END)])
 
 
@@ -60,7 +63,7 @@ def seeds() -> list[bytes]:
     for ending in (SessionClose(7), EndSessions(all=True)):
         out.append(bytes([KINDS.index(ending.kind) << 1]) + ending.encode())
     for _ in range(20):
-        out.append(b"\x01" + encode_entry(2, 1, maker.entry())[24:])
+        out.append(b"\x01" + encode_entry(2, 1, maker.entry(), FORMAT)[24:])
     return out
 
 

@@ -75,7 +75,7 @@ def compare(kind: Kind, body: bytes) -> Code:
 
 
 def compare_keyvalue(raw: bytes) -> Code:
-    """Like compare, but for a stored KeyValue, whose decoder skips a stamp."""
+    """Like compare, but for a stored KeyValue, whose decoder skips kvnode's own fields."""
     code, fields = codec_probe.decode_keyvalue(raw)
     try:
         message = kv_pb2.KeyValue.FromString(raw)
@@ -83,7 +83,7 @@ def compare_keyvalue(raw: bytes) -> Code:
         assert code != Code.OK or STAMP_TAG in raw, raw
         return Code(code)
     if code == Code.OK:
-        assert fields | {"stamp": ANY} == fields_of(message), raw
+        assert fields | {"stamp": ANY, "metadata": ANY} == fields_of(message), raw
     return Code(code)
 
 

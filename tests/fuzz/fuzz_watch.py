@@ -32,6 +32,7 @@ def expected(data: bytes) -> tuple[int, dict[str, bytes | int | bool]] | None:
             "watch_id": c.watch_id,
             "fragment": c.fragment,
             "stamps": c.stamps,
+            "metadata": c.metadata,
         }
     return kind, {"watch_id": request.cancel_request.watch_id} if kind == 2 else {}
 

@@ -26,6 +26,7 @@ SCHEMA: dict[str, dict[int, tuple[str, Any, bool]]] = {
         4: ("prev_kv", "bool", False),
         5: ("ignore_value", "bool", False),
         6: ("ignore_lease", "bool", False),
+        1000: ("metadata", "bytes", True),
     },
     "Range": {
         1: ("key", "bytes", False),
@@ -43,6 +44,7 @@ SCHEMA: dict[str, dict[int, tuple[str, Any, bool]]] = {
         13: ("max_create_revision", "int", False),
         1000: ("stamps", "bool", False),
         1001: ("time_ms", "int", False),
+        1002: ("metadata", "bool", False),
     },
     "DeleteRange": {
         1: ("key", "bytes", False),
@@ -399,6 +401,8 @@ def check_publication(data: bytes) -> None:
         if end:
             refuse_if(last_end == b"\0" or key < last_end or b"\0" != end <= key, Code.MALFORMED)
             last_end = end
+    longest = max((len(put.get("metadata", b"")) for put in request["puts"]), default=0)
+    refuse_if(longest > 256, Code.METADATA_TOO_LONG)
 
 
 def too_many_ops(txn: dict[str, Any], txn_ops_max: int) -> bool:

@@ -40,6 +40,7 @@ from tests.oracle.requests import (
     Txn,
     header,
     num,
+    raw,
     sub,
     varint,
 )
@@ -53,7 +54,7 @@ HASH_MULTIPLIER = 0x9E3779B97F4A7C15
 EVENT_COMPACT, EVENT_OPEN, EVENT_CLOSE, EVENT_EVICT = 1, 2, 3, 4
 EVENT_ALARM_SET, EVENT_ALARM_CLEAR, EVENT_MALFORMED, EVENT_REPEATED, EVENT_OUTCOME = 5, 6, 7, 8, 9
 EVENT_LEASE_GRANT, EVENT_LEASE_REVOKE, EVENT_LEASE_CHECKPOINT, EVENT_AUTH = 10, 11, 12, 13
-EVENT_LEASE_OWNER = 17
+EVENT_LEASE_OWNER, EVENT_METADATA = 17, 18
 EVENT_STAMP = 14
 LEASE_TTL_MAX = 9_000_000_000
 
@@ -256,7 +257,7 @@ class Mvcc:
             if req.stamps and kv.mod not in stamped:
                 stamp = self.stamps.by_revision[kv.mod].field()
                 stamped.add(kv.mod)
-            out += sub(2, kv.encode() + stamp)
+            out += sub(2, kv.encode() + stamp + raw(1001, kv.metadata * req.metadata))
         return out + num(3, more) + num(4, count)
 
     # --- writing; `writer` is the revision being written
@@ -281,11 +282,16 @@ class Mvcc:
             len(shown.value),
         )
         self.fold(crc32c(fixed + key + shown.value))
+        if shown.metadata:
+            self.fold_event(EVENT_METADATA, tail=shown.metadata)
         writer.sub += 1
 
-    def do_put(self, writer: Writer, req: Put) -> bytes:
+    def do_put(self, writer: Writer, req: Put, metadata: bytes | None = None) -> bytes:
         """Applies the put and returns the response without its header."""
         old = self.latest(req.key)
+        if metadata is None:
+            metadata = old.metadata if old else b""
+            self.budget.stored += len(metadata)
         value, lease = req.value, req.lease
         if req.ignore_value:
             assert old is not None
@@ -294,7 +300,7 @@ class Mvcc:
             assert old is not None
             lease = old.lease
         create, version = (old.create, old.version + 1) if old else (writer.main, 1)
-        kv = KeyValue(req.key, create, writer.main, version, value, lease)
+        kv = KeyValue(req.key, create, writer.main, version, value, lease, metadata)
         self.write(writer, req.key, kv)
         return sub(2, old.encode()) if req.prev_kv and old else b""
 

@@ -57,14 +57,19 @@ def publish(mvcc: Mvcc, req: Publish) -> tuple[bytes, bytes]:
         if put.key in keys:
             raise Refused(Code.DUPLICATE_KEY)
         keys.add(put.key)
+    metadata = [put.metadata if mvcc.format >= 4 else None for put in req.puts]
+    sizes = [len(given) for given in metadata if given]
+    if max(sizes, default=0) > 256:
+        raise Refused(Code.METADATA_TOO_LONG)
     mvcc.check_alarms(writes=bool(req.puts))
     if req.revision and conflicts(mvcc, req):
         raise Refused(Code.CONFLICT)
-    mvcc.charge_space(sum(map(mvcc.admit_put, req.puts), len(req.message) if req.puts else 0))
+    sizes += map(mvcc.admit_put, req.puts)
+    mvcc.charge_space(sum(sizes, len(req.message) if req.puts else 0))
     mvcc.stamps.asked = mvcc.stamps.asked._replace(message=kept_message(mvcc, req))
     before, writer = mvcc.revision, Writer(mvcc.revision + 1)
-    for put in req.puts:
-        mvcc.do_put(writer, put)
+    for put, given in zip(req.puts, metadata, strict=True):
+        mvcc.do_put(writer, put, given)
     for key in req.deletes:
         mvcc.do_delete(writer, Delete(key))
     mvcc.revision = writer.seen()

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from kvnode._core.bytes.crc32c import crc32c
 
-TOMBSTONE, MESSAGE = 1, 2
+TOMBSTONE, MESSAGE, METADATA = 1, 2, 4
 
 
 def varint(n: int) -> bytes:

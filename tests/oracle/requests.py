@@ -54,6 +54,7 @@ class Put:
     prev_kv: bool = False
     ignore_value: bool = False
     ignore_lease: bool = False
+    metadata: bytes | None = None
     kind = Kind.PUT
 
     def encode(self) -> bytes:
@@ -64,6 +65,7 @@ class Put:
             + num(4, self.prev_kv)
             + num(5, self.ignore_value)
             + num(6, self.ignore_lease)
+            + (b"" if self.metadata is None else sub(1000, self.metadata))
         )
 
 
@@ -82,6 +84,7 @@ class Range:
     min_create: int = 0
     max_create: int = 0
     stamps: bool = False
+    metadata: bool = False
     kind = Kind.RANGE
 
     def filters(self) -> bool:
@@ -102,6 +105,7 @@ class Range:
             + num(12, self.min_create)
             + num(13, self.max_create)
             + num(1000, self.stamps)
+            + num(1002, self.metadata)
         )
 
 
@@ -444,6 +448,7 @@ class KeyValue:
     version: int = 0
     value: bytes = b""
     lease: int = 0
+    metadata: bytes = b""  # no part of etcd's message
 
     def encode(self) -> bytes:
         return (

@@ -57,6 +57,9 @@ cdef enum:
     UNION_VALUE = FIELD_COMPARE_VALUE
     UNION_LEASE = FIELD_COMPARE_LEASE
 
+cdef enum:
+    METADATA_BYTES_MAX = 256  # as in base/limits
+
 # --- decoded requests ---------------------------------------------------------------------------
 
 cdef struct PutReq:
@@ -66,6 +69,7 @@ cdef struct PutReq:
     bint prev_kv
     bint ignore_value
     bint ignore_lease
+    kv_slice metadata  # kvnode's own, for a publication; p is NULL if the field is absent
 
 cdef struct RangeReq:
     kv_slice key
@@ -82,6 +86,7 @@ cdef struct RangeReq:
     int64_t min_create_revision
     int64_t max_create_revision
     bint stamps  # kvnode's own: also return the time, author and message of each key's revision
+    bint metadata  # kvnode's own: also return the metadata of each key
     int64_t time_ms  # kvnode's own: read the keys as they were at this Unix time; 0 = not set
 
 cdef struct DeleteReq:

@@ -93,6 +93,7 @@ cdef Code decode_put(const uint8_t *p, size_t n, PutReq *out) noexcept nogil:
         read_bool(&fields, FIELD_PUT_PREV_KV, &out.prev_kv)
         read_bool(&fields, FIELD_PUT_IGNORE_VALUE, &out.ignore_value)
         read_bool(&fields, FIELD_PUT_IGNORE_LEASE, &out.ignore_lease)
+        read_bytes(&fields, FIELD_PUT_METADATA, &out.metadata)
     return decode_status(&fields)
 
 
@@ -115,6 +116,7 @@ cdef Code decode_range(const uint8_t *p, size_t n, RangeReq *out) noexcept nogil
         read_int(&fields, FIELD_RANGE_MAX_CREATE_REVISION, &out.max_create_revision)
         read_bool(&fields, FIELD_RANGE_STAMPS, &out.stamps)
         read_int(&fields, FIELD_RANGE_TIME_MS, &out.time_ms)
+        read_bool(&fields, FIELD_RANGE_METADATA, &out.metadata)
     return decode_status(&fields)
 
 

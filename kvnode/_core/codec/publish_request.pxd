@@ -28,6 +28,8 @@ cdef struct EncodedList:
 cdef struct Publication:
     int64_t revision  # at which the client has compared; 0 if it has compared nothing
     kv_slice message
+    size_t metadata_bytes_max  # the longest metadata of a put
+    bint with_metadata  # False ignores the puts' metadata, as older formats do
     EncodedList puts
     EncodedList deletes
     EncodedList guards

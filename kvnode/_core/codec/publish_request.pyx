@@ -115,8 +115,9 @@ cdef Code decode_publication(kv_slice body, Publication *out) noexcept nogil:
     cdef PutReq put
     cdef Guard guard
     cdef Code code = CODE_OK
-    out.revision = out.excluded_n = 0
+    out.revision = out.excluded_n = out.metadata_bytes_max = 0
     out.message = kv_slice(NULL, 0)
+    out.with_metadata = True
     # The items of the lists may be interleaved, so each list starts at the start of the body.
     out.puts = out.deletes = out.guards = EncodedList(body, 0)
     # A field takes at least one byte, so a short body needs no count.
@@ -127,6 +128,7 @@ cdef Code decode_publication(kv_slice body, Publication *out) noexcept nogil:
         if delimited_number(&fields) == FIELD_PUBLISH_PUTS:
             out.puts.count += 1
             code = decode_put(fields.data.p, fields.data.n, &put)
+            out.metadata_bytes_max = max(out.metadata_bytes_max, put.metadata.n)
         elif delimited_number(&fields) == FIELD_PUBLISH_DELETES:
             out.deletes.count += 1
         elif delimited_number(&fields) == FIELD_PUBLISH_GUARDS:

@@ -21,6 +21,8 @@ cdef Code check_range(const RangeReq *request) noexcept nogil
 cdef Code check_delete_range(const DeleteReq *request) noexcept nogil
 cdef Code check_txn(const TxnReq *request, int64_t max_ops, kv_arena *arena) noexcept nogil
 cdef Code check_publication(const Publication *publication, kv_arena *arena) noexcept nogil
+cdef Code check_metadata(const Publication *publication) noexcept nogil
+cdef bint sets_metadata(const uint8_t *p, size_t n) noexcept nogil
 cdef Code inspect_request(
     int kind,
     const uint8_t *p,

@@ -33,6 +33,7 @@ cdef struct WatchReq:
     bint prev_kv
     bint fragment
     bint stamps
+    bint metadata
 
 cdef Code decode_watch(const uint8_t *p, size_t n, WatchReq *out) noexcept nogil
 

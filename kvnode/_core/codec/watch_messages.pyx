@@ -27,6 +27,7 @@ from kvnode._core.codec.field_numbers cimport (
     FIELD_WATCH_CREATE_FILTERS,
     FIELD_WATCH_CREATE_FRAGMENT,
     FIELD_WATCH_CREATE_KEY,
+    FIELD_WATCH_CREATE_METADATA,
     FIELD_WATCH_CREATE_PREV_KV,
     FIELD_WATCH_CREATE_PROGRESS_NOTIFY,
     FIELD_WATCH_CREATE_RANGE_END,
@@ -67,6 +68,7 @@ cdef void read_create_field(Fields *fields, WatchReq *out) noexcept nogil:
     read_int(fields, FIELD_WATCH_CREATE_WATCH_ID, &out.watch_id)
     read_bool(fields, FIELD_WATCH_CREATE_FRAGMENT, &out.fragment)
     read_bool(fields, FIELD_WATCH_CREATE_STAMPS, &out.stamps)
+    read_bool(fields, FIELD_WATCH_CREATE_METADATA, &out.metadata)
     # A repeated enum comes either as one varint field for each item, or packed into one field.
     if fields.tag == TAG_WATCH_CREATE_FILTERS:
         add_filter(out, fields.value)

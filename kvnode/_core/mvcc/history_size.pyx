@@ -12,7 +12,9 @@ The unused parts of pages don't count. Neither does a corrupt record, which the 
 
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
+from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.stamp_messages cimport StampMessage
+from kvnode._core.mvcc.key_metadata cimport read_metadata
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.records cimport (
     REC_HEAD_BYTES,
@@ -46,6 +48,9 @@ cdef uint64_t record_bytes(StoreTxn txn, const Record *record) noexcept:
     """Returns a record's space. The first record of a revision also counts the commit message."""
     cdef uint64_t size = LMDB_ENTRY_BYTES + REC_KEY_BYTES + REC_HEAD_BYTES + record.kv_bytes
     cdef StampMessage stamp
+    cdef kv_slice metadata
+    if read_metadata(txn, record, &metadata) == STATUS_OK and metadata.n:
+        size += LMDB_ENTRY_BYTES + REC_KEY_BYTES + metadata.n
     if record.flags & REC_TOMBSTONE:
         size += LMDB_ENTRY_BYTES + record.kv_bytes  # about the size of its key in the index
     if record.sub == 0 and record.stamp.has_message:

@@ -7,6 +7,7 @@ from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport KeyValue
+from kvnode._core.mvcc.key_metadata cimport NewMetadata
 from kvnode._core.mvcc.records cimport REC_TOMBSTONE, Record, RecordHead, Stamp
 from kvnode._core.mvcc.tombstone_gaps cimport Gaps
 from kvnode._core.storage.store cimport ST_KEY_MAX, Status, StoreTxn
@@ -71,6 +72,7 @@ cdef bint write_version(
     uint8_t format,
     IndexEntry *old,
     uint32_t *crc,
+    NewMetadata *metadata=*,
 ) except -1 nogil
 
 cdef bint free_version(StoreTxn txn, kv_slice key, const Record *record) except -1 nogil

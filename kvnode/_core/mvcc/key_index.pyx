@@ -69,6 +69,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.kv_messages cimport kv_size
+from kvnode._core.mvcc.key_metadata cimport free_metadata, write_metadata
 from kvnode._core.mvcc.records cimport (
     REC_KEY_BYTES,
     REC_TOMBSTONE,
@@ -524,11 +525,13 @@ cdef bint write_version(
     uint8_t format,
     IndexEntry *old,
     uint32_t *crc,
+    NewMetadata *metadata=NULL,
 ) except -1 nogil:
     """Adds a version of kv.key at (kv.mod_revision, sub) to the index, records and history.
 
     It fills in kv.create_revision and kv.version. *old is the previous entry. *crc covers the
     record. Returns False, and changes nothing, for a tombstone of a key that is not live.
+    Without `metadata`, the version has none.
     """
     cdef IndexEntry new
     if not next_version(txn, kv, sub, tombstone, old, &new):
@@ -537,6 +540,8 @@ cdef bint write_version(
     kv.create_revision = new.create
     kv.version = new.version
     cdef RecordHead head = head_of_version(&new, old, stamp)
+    if metadata != NULL:
+        must(write_metadata(txn, &head, metadata))
     must(append_record(txn, &head, kv, format, crc))
     if new.depth == 0:
         must(hist_put(txn, kv.key, new.mod_main, sub))
@@ -569,6 +574,7 @@ cdef bint free_version(StoreTxn txn, kv_slice key, const Record *record) except 
     # A revision's commit message is stored once, and is deleted with the last of its records.
     if record.stamp.has_message:
         must(release_message(txn, record.main))
+    must(free_metadata(txn, record))
     return is_last
 
 

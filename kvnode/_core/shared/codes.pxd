@@ -144,10 +144,11 @@ cdef enum Code:
     CODE_RATE_LIMITED = 72
     CODE_NEEDS_UPGRADE = 73
     CODE_REMOVED = 74
+    CODE_METADATA_TOO_LONG = 75
     CODE_RAISED = -256
 
 cdef enum:
-    CODE_COUNT = 75
+    CODE_COUNT = 76
 # constants: end
 
 # The result of reading the next item of an envelope or a batch.

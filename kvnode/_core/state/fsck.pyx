@@ -23,7 +23,7 @@ The checks:
  7. The blocks in TREE_BLOCKS cover all keys, and their counts agree with TREE_KEYS. Every change
     above the compact revision matches its record.
  8. Every record's author and message are in TREE_STAMPS. Every entry there has a correct CRC, and
-    every message has a record.
+    every message has a record. A record has an entry in TREE_METADATA exactly if its flag says so.
  9. In every tree, the keys rise, a search finds each of them, and the store accepts each entry's
     checksum (storage/lmdb_store). A tree that fits into one step has as many entries as it counts.
 
@@ -71,10 +71,12 @@ from kvnode._core.mvcc.key_index cimport (
     iter_init,
     iter_next,
 )
+from kvnode._core.mvcc.key_metadata cimport decode_metadata_entry, read_metadata
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, decode_lease_entry, lease_entry
 from kvnode._core.mvcc.meta_values cimport StoredCompaction, read_compaction
 from kvnode._core.mvcc.records cimport (
     REC_KEY_BYTES,
+    REC_METADATA,
     REC_TOMBSTONE,
     Record,
     decode_record,
@@ -108,6 +110,7 @@ from kvnode._core.storage.store cimport (
     TREE_LEASES,
     TREE_LEASE_KEYS,
     TREE_LEASE_OWNERS,
+    TREE_METADATA,
     TREE_REVS,
     TREE_STAMPS,
     Status,
@@ -283,6 +286,7 @@ cdef int check_record(CheckedStep step, kv_slice at, Record *record) except -1 n
     cdef KeyValue kv
     cdef IndexEntry entry
     cdef StampMessage stamp
+    cdef kv_slice metadata
     if finish_record(step.txn, record, &step.buf) != STATUS_OK:
         return report(step, at, b"a chunk of the record is missing or corrupt (CRC)")
     if decode_kv(record.kv.p, record.kv.n, &kv) != CODE_OK or kv.key.n == 0:
@@ -306,6 +310,8 @@ cdef int check_record(CheckedStep step, kv_slice at, Record *record) except -1 n
             report(step, at, entry_mismatch(&entry, record, &kv))
     if read_stamp(step.txn, record.main, &record.stamp, &stamp) != STATUS_OK:
         report(step, at, b"record's author or message is missing or corrupt (CRC)")
+    if read_metadata(step.txn, record, &metadata) != STATUS_OK:
+        report(step, at, b"record's metadata is missing or corrupt (CRC)")
     # Check 3. A predecessor above the compact revision must exist. An older one is still needed if
     # it is the live version at the compact revision. Before version 1 the key did not exist, so
     # that predecessor is a tombstone, which garbage collection may have deleted.
@@ -574,6 +580,16 @@ cdef int check_stamp(CheckedStep step, kv_slice name, kv_slice value) except -1 
         report(step, name, b"entry is corrupt (CRC), or is a message without a record")
 
 
+cdef int check_metadata(CheckedStep step, kv_slice name, kv_slice value) except -1 nogil:
+    cdef Record record
+    cdef uint64_t main
+    cdef uint32_t sub
+    if decode_metadata_entry(name, value, &main, &sub) != STATUS_OK:
+        report(step, name, b"entry is malformed")
+    elif read_head(step.txn, main, sub, &record) != STATUS_OK or not record.flags & REC_METADATA:
+        report(step, name, b"belongs to a record that is missing or corrupt, or has no metadata")
+
+
 ctypedef int (*EntryCheck)(CheckedStep step, kv_slice name, kv_slice value) except -1 nogil
 
 cdef EntryCheck ENTRY_CHECKS[TREE_COUNT]
@@ -582,6 +598,7 @@ ENTRY_CHECKS[<int>TREE_LEASES] = check_lease
 ENTRY_CHECKS[<int>TREE_LEASE_KEYS] = check_attached
 ENTRY_CHECKS[<int>TREE_STAMPS] = check_stamp
 ENTRY_CHECKS[<int>TREE_LEASE_OWNERS] = check_owner
+ENTRY_CHECKS[<int>TREE_METADATA] = check_metadata
 
 
 cdef bint scan_entries(CheckedStep step, kv_slice start, uint64_t count_max) except -1 nogil:

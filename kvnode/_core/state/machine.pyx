@@ -147,10 +147,12 @@ from kvnode._core.state.sessions cimport (
 from kvnode._core.storage.store cimport (
     STATUS_CORRUPT,
     TREE_LEASES,
+    TREE_METADATA,
     Status,
     store_abort,
     store_begin_write,
     store_commit,
+    store_entries,
 )
 from kvnode._core.storage.store_txn cimport ReadTxn
 from kvnode._core.txn.state_hash cimport EVENT_MALFORMED, EVENT_REPEATED, fold_event
@@ -509,6 +511,7 @@ cdef int load_state(MachineState *machine) except -1:
     must(read_layout_format(writer.txn, &writer.format))
     must(intervals_load(&writer.intervals, writer.txn))
     sessions_load(&executor.sessions, writer.txn)
+    writer.has_metadata = store_entries(writer.txn, TREE_METADATA) != 0
 
 
 cdef int bind_to_cluster(MachineState *machine, uint64_t cluster_id) except -1:

@@ -109,6 +109,7 @@ from kvnode._core.codec.publish_request cimport Publication, decode_publication
 from kvnode._core.codec.request_checks cimport (
     RequestShape,
     check_delete_range,
+    check_metadata,
     check_publication,
     check_put,
     check_range,
@@ -163,7 +164,7 @@ from kvnode._core.txn.writer cimport (
     writer_set_compacted,
 )
 
-from kvnode.base.versions import FORMAT_LEASE_OWNERS
+from kvnode.base.versions import FORMAT_LEASE_OWNERS, FORMAT_METADATA
 
 cdef enum:
     # AlarmRequest.action
@@ -179,6 +180,7 @@ cdef enum:
 # transaction.
 cdef int64_t TXN_OPS_UNBOUNDED = <int64_t>1 << 40
 cdef uint8_t format_lease_owners = FORMAT_LEASE_OWNERS
+cdef uint8_t format_metadata = FORMAT_METADATA
 
 
 cdef void exec_init(RequestExecutor *executor, const kv_store *ops) noexcept nogil:
@@ -319,6 +321,9 @@ cdef Code do_publish(RequestExecutor *executor, kv_slice body) except CODE_RAISE
     cdef Publication publication
     cdef Code code = decode_publication(body, &publication)
     code = code or check_publication(&publication, &executor.arena)
+    publication.with_metadata = executor.format >= format_metadata
+    if publication.with_metadata:
+        code = code or check_metadata(&publication)
     check_memory(executor.arena.err)
     if executor.no_space:
         publication.message.n = 0  # deletes still work, but their message is not stored
@@ -690,6 +695,10 @@ cdef Code dispatch_other(
 
 cdef inline void reset_request(RequestExecutor *executor) noexcept nogil:
     """Clears the scratch state for the next request."""
+    # Measuring inherited metadata in advance would cost each put another search. So it counts
+    # toward the quota only afterwards, and refuses the next put.
+    executor.budget.stored += executor.writer.inherited_bytes
+    executor.writer.inherited_bytes = 0
     executor.partial = False
     kv_arena_reset(&executor.arena)
     kv_buf_trim(&executor.tail, SCRATCH_KEEP)

@@ -51,7 +51,8 @@ cdef enum:
     TREE_TAILS = 9
     TREE_STAMPS = 10
     TREE_LEASE_OWNERS = 11
-    TREE_COUNT = 12
+    TREE_METADATA = 12
+    TREE_COUNT = 13
 # trees: end
 
 ctypedef struct kv_store:

@@ -222,6 +222,7 @@ cdef Code check_change(
     total_bytes[0] += key.n + old.n
     if put != NULL:
         total_bytes[0] += old.n if put.ignore_value else put.value.n
+        total_bytes[0] += put.metadata.n if publication.with_metadata else 0
     return CODE_REQUEST_TOO_LARGE if total_bytes[0] > bytes_max else CODE_OK
 
 
@@ -239,6 +240,8 @@ cdef Code check_changes(
     while code == CODE_OK and next_put(&puts, &put):
         code = check_change(writer, publication, put.key, &put, &total_bytes)
         code = code or admit_put(writer, budget, &put, &stored_bytes)
+        if publication.with_metadata:
+            stored_bytes += put.metadata.n
     while code == CODE_OK and next_delete(&deletes, &key):
         code = check_change(writer, publication, key, put=NULL, total_bytes=&total_bytes)
         code = code or charge_work(budget, write_cost(key.n))
@@ -277,6 +280,7 @@ cdef Code publish(
         key=kv_slice(NULL, 0), range_end=kv_slice(NULL, 0), prev_kv=False
     )
     cdef PutReq put
+    cdef bint sets_metadata
     if publication.revision > writer.revision:
         return CODE_FUTURE_REV
     # A publication without changes needs no write permission, so it gets a smaller budget.
@@ -292,7 +296,8 @@ cdef Code publish(
     if publication.message.n and admit_message(writer, budget, publication):
         writer.stamp_source.message = publication.message
     while next_put(&puts, &put):
-        write_put(writer, &put, header=NULL, out=NULL)
+        sets_metadata = publication.with_metadata and put.metadata.p != NULL
+        write_put(writer, &put, header=NULL, out=NULL, sets_metadata=sets_metadata)
     while next_delete(&deletes, &delete.key):
         write_delete(writer, &delete, header=NULL, out=NULL)
     if writer.stamp_source.message.n:

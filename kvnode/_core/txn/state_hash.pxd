@@ -25,6 +25,8 @@ cdef enum:
     EVENT_DOWNGRADE = 15
     EVENT_BACKUP = 16
     EVENT_LEASE_OWNER = 17
+    EVENT_METADATA = 18
+    EVENT_BACKUP_NAME = 19
 
 cdef void fold_event(
     uint64_t *state_hash, uint64_t tag, uint64_t first, uint64_t second=*, uint64_t third=*

@@ -33,6 +33,8 @@ ctypedef struct KeyWriter:
     uint64_t delete_operations  # as etcd counts them: each DeleteRange, and each key of a lease
     StampSource stamp_source  # of the current request
     Stamp stamp  # of the current revision
+    bint has_metadata  # a record may have some, so a put has to look for it
+    uint64_t inherited_bytes  # of metadata, which the current request has copied
     Authors authors
     ClockIntervalTable intervals
     KeyCounter counter
@@ -80,7 +82,7 @@ cdef inline kv_slice next_key(const kv_buf *keys, size_t *at) noexcept nogil:
 cdef Code put_prepare(KeyWriter *writer, const PutReq *request) except CODE_RAISED nogil
 
 cdef int write_put(
-    KeyWriter *writer, const PutReq *request, RespHeader *header, kv_buf *out
+    KeyWriter *writer, const PutReq *request, RespHeader *header, kv_buf *out, bint sets_metadata=*
 ) except -1 nogil
 cdef int64_t write_delete(
     KeyWriter *writer, const DeleteReq *request, RespHeader *header, kv_buf *out

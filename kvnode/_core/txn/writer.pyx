@@ -46,6 +46,7 @@ from kvnode._core.mvcc.key_index cimport (
     iter_use_gaps,
     write_version,
 )
+from kvnode._core.mvcc.key_metadata cimport NewMetadata
 from kvnode._core.mvcc.lease_keys cimport lease_attach, lease_detach
 from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED
 from kvnode._core.mvcc.ranges cimport range_execute
@@ -74,9 +75,16 @@ from kvnode._core.storage.store cimport (
     store_end_read,
     store_get,
 )
-from kvnode._core.txn.state_hash cimport EVENT_STAMP, fold_event_with_data, fold_record
+from kvnode._core.txn.state_hash cimport (
+    EVENT_METADATA,
+    EVENT_STAMP,
+    fold_event_with_data,
+    fold_record,
+)
 
 kv_crc_init()
+
+cdef kv_slice INHERIT = kv_slice(NULL, 0)
 
 
 cdef void writer_init(KeyWriter *writer, const kv_store *ops) noexcept nogil:
@@ -214,7 +222,7 @@ cdef int stamp_revision(KeyWriter *writer) except -1 nogil:
 
 
 cdef bint write_key(
-    KeyWriter *writer, KeyValue *kv, bint tombstone, IndexEntry *old
+    KeyWriter *writer, KeyValue *kv, bint tombstone, NewMetadata *metadata, IndexEntry *old
 ) except -1 nogil:
     """Calls write_version, then updates the counts, the lease's keys and the state hash."""
     cdef uint32_t crc
@@ -226,7 +234,7 @@ cdef bint write_key(
             return False
         stamp_revision(writer)
     if not write_version(
-        writer.txn, kv, writer.sub, tombstone, &writer.stamp, writer.format, old, &crc
+        writer.txn, kv, writer.sub, tombstone, &writer.stamp, writer.format, old, &crc, metadata
     ):
         if checks_invariants:
             invariant(writer.sub != 0, "writer 5")  # or else an author was stored for nothing
@@ -253,6 +261,19 @@ cdef bint write_key(
         check_written(writer, kv.mod_revision)
     writer.sub += 1
     return True
+
+
+cdef int write_with_metadata(
+    KeyWriter *writer, KeyValue *kv, kv_slice given, IndexEntry *old
+) except -1 nogil:
+    """Like write_key, for a put that gives the key this metadata, or INHERIT."""
+    cdef NewMetadata metadata
+    metadata.data = given
+    write_key(writer, kv, tombstone=False, metadata=&metadata, old=old)
+    if metadata.data.n:
+        writer.has_metadata = True
+        writer.inherited_bytes += metadata.data.n - given.n
+        fold_event_with_data(&writer.hash, EVENT_METADATA, metadata.data)
 
 
 cdef Code put_prepare(KeyWriter *writer, const PutReq *request) except CODE_RAISED nogil:
@@ -284,9 +305,13 @@ cdef int keep_old(KeyWriter *writer, const PutReq *request, KeyValue *kv) except
 
 
 cdef int write_put(
-    KeyWriter *writer, const PutReq *request, RespHeader *header, kv_buf *out
+    KeyWriter *writer,
+    const PutReq *request,
+    RespHeader *header,
+    kv_buf *out,
+    bint sets_metadata=False,
 ) except -1 nogil:
-    """Executes a checked put.
+    """Executes a checked put. The key keeps its metadata, unless the request `sets_metadata`.
 
     Unless `out` is NULL, it sets header.revision and appends the response.
     """
@@ -305,7 +330,10 @@ cdef int write_put(
         check_prepared(writer, request)
     if request.ignore_value or request.ignore_lease:
         keep_old(writer, request, &kv)
-    write_key(writer, &kv, tombstone=False, old=&old)
+    if writer.has_metadata or sets_metadata:
+        write_with_metadata(writer, &kv, request.metadata if sets_metadata else INHERIT, &old)
+    else:
+        write_key(writer, &kv, tombstone=False, metadata=NULL, old=&old)
     writer.puts += 1
     writer.put_bytes += kv.key.n + kv.value.n
     if out != NULL:
@@ -325,7 +353,7 @@ cdef bint delete_key(KeyWriter *writer, kv_slice key, IndexEntry *old) except -1
         value=kv_slice(NULL, 0),
         lease=0,
     )
-    cdef bint deleted = write_key(writer, &kv, tombstone=True, old=old)
+    cdef bint deleted = write_key(writer, &kv, tombstone=True, metadata=NULL, old=old)
     if deleted:
         writer.deletes += 1
     return deleted

@@ -28,8 +28,9 @@ cdef struct EncodedStamp:
 # The kv or the prev_kv of an event.
 cdef struct EventVersion:
     BatchSpan event  # the encoded event that ends with it
-    size_t kv_bytes  # 0 if the event has no prev_kv
     EncodedStamp *stamp  # NULL unless a watcher wants it
+    uint32_t kv_bytes  # 0 if the event has no prev_kv
+    uint32_t metadata_bytes  # of the field KeyValue.metadata, which follows `event`
 
 cdef struct BatchEvent:
     int64_t main
@@ -67,11 +68,11 @@ cdef class EventBatch:
     cdef vector[BatchSpan] selected  # the events of the message being built
     cdef uint64_t message  # its number
     cdef map[uint64_t, EncodedStamp] stamps  # by revision
-    cdef kv_buf bytes  # the encoded events and stamps
+    cdef kv_buf bytes  # the encoded events, stamps and metadata
     cdef size_t read_bytes  # the bytes after these belong to the message being built
     cdef kv_buf scratch  # assembles a record that has several chunks
     cdef kv_buf scratch_prev  # the same for its prev_kv
-    cdef kv_buf stamped  # the KeyValues of one event, while their stamps are added
+    cdef kv_buf extended  # the KeyValues of one event, while stamps and metadata are added
     cdef size_t fragment_bytes
     cdef int64_t last_revision  # that the batch covers
     cdef int64_t later_revisions  # how many more the store had when the batch was read
@@ -80,8 +81,17 @@ cdef class EventBatch:
     cdef size_t memory_bytes(self) noexcept
     cdef size_t bytes_of(self, const Interest *interest, bint prevs) noexcept
     cdef Status add(
-        self, StoreTxn txn, Record *rec, bint prevs, bint stamps, int64_t oldest_readable
+        self,
+        StoreTxn txn,
+        Record *rec,
+        bint prevs,
+        bint stamps,
+        bint metadata,
+        int64_t oldest_readable,
     ) except STATUS_RAISED nogil
+    cdef Status add_metadata(
+        self, StoreTxn txn, const Record *rec, EventVersion *version
+    ) noexcept nogil
     cdef Status add_stamp(
         self, StoreTxn txn, const Record *rec, EventVersion *version
     ) except STATUS_RAISED nogil
@@ -106,7 +116,8 @@ cdef class EventBatch:
     ) except? 0
     cdef BatchSpan encoding(self, const BatchEvent *event, uint16_t flags) noexcept
     cdef bint lacks_stamp(self, const EventVersion *version) noexcept
-    cdef void copy_version(self, const EventVersion *version) noexcept
+    cdef bint needs_copy(self, const EventVersion *version, uint16_t flags) noexcept
+    cdef void copy_version(self, const EventVersion *version, uint16_t flags) noexcept
     cdef SharedBytes *join(self, size_t n) except NULL
     cdef void clear_responses(self) noexcept
     cdef void clear(self, InterestIndex index) noexcept

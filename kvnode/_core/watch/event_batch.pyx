@@ -7,7 +7,7 @@ the hub sends, an interest's events are copied into SharedBytes, which are reuse
 watcher with the same options. So 1,000 watchers of a prefix cost one copy of the events.
 
 An interest with a hit is *touched*. A *stamp* is a revision's time, author and message, which
-watchers with W_STAMPS get too.
+watchers with W_STAMPS get too. Those with W_METADATA get the metadata of each key.
 
 With W_BY_REVISION, each revision gets its own response, as in etcd. Many programs read only the
 first event of a response. If 20 leases expired together, they would otherwise miss 19 of them.
@@ -35,6 +35,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.codec.watch_messages cimport put_watch_event
 from kvnode._core.http2.calls cimport shared_drop, shared_new
+from kvnode._core.mvcc.key_metadata cimport append_metadata
 from kvnode._core.mvcc.records cimport REC_TOMBSTONE, finish_record, key_of_kv, must, read_head
 from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.storage.store cimport STATUS_NOT_FOUND, STATUS_OK
@@ -43,6 +44,7 @@ from kvnode._core.watch.watch_structs cimport (
     SINGLE_KEY,
     W_BY_REVISION,
     W_FRAGMENT,
+    W_METADATA,
     W_NODELETE,
     W_NOPUT,
     W_PREV,
@@ -114,7 +116,7 @@ cdef class EventBatch:
         kv_buf_free(&self.bytes)
         kv_buf_free(&self.scratch)
         kv_buf_free(&self.scratch_prev)
-        kv_buf_free(&self.stamped)
+        kv_buf_free(&self.extended)
 
     cdef void clear_responses(self) noexcept:
         for response in self.used_responses:
@@ -143,14 +145,20 @@ cdef class EventBatch:
         kv_buf_trim(&self.bytes, BYTES_KEPT)
         kv_buf_trim(&self.scratch, BYTES_KEPT)
         kv_buf_trim(&self.scratch_prev, BYTES_KEPT)
-        kv_buf_trim(&self.stamped, BYTES_KEPT)
+        kv_buf_trim(&self.extended, BYTES_KEPT)
 
     # --- reading --------------------------------------------------------------------------------
 
     cdef Status add(
-        self, StoreTxn txn, Record *rec, bint prevs, bint stamps, int64_t oldest_readable
+        self,
+        StoreTxn txn,
+        Record *rec,
+        bint prevs,
+        bint stamps,
+        bint metadata,
+        int64_t oldest_readable,
     ) except STATUS_RAISED nogil:
-        """Adds a record, one stored version of a key, as an event. Adds prev_kv or stamps if asked.
+        """Adds a record, one stored version of a key, as an event, with the parts that are wanted.
 
         `rec` may have only the first chunk of a large record. finish_record reads the others.
         """
@@ -168,18 +176,31 @@ cdef class EventBatch:
         # The event is encoded without prev_kv, and again with it if there is one. Otherwise both
         # kinds of watchers share the first encoding.
         cdef BatchSpan encoded = encode_event(&self.bytes, event.deleted, rec.kv, kv_slice(NULL, 0))
-        event.kv = EventVersion(event=encoded, kv_bytes=rec.kv.n, stamp=NULL)
-        event.prev = EventVersion(event=encoded, kv_bytes=0, stamp=NULL)
+        event.kv = EventVersion(event=encoded, stamp=NULL, kv_bytes=rec.kv.n, metadata_bytes=0)
+        event.prev = EventVersion(event=encoded, stamp=NULL, kv_bytes=0, metadata_bytes=0)
+        if metadata:
+            rc = self.add_metadata(txn, rec, &event.kv)
         if has_prev:
-            encoded = encode_event(&self.bytes, event.deleted, rec.kv, before.kv)
-            event.prev = EventVersion(event=encoded, kv_bytes=before.kv.n, stamp=NULL)
+            event.prev.event = encode_event(&self.bytes, event.deleted, rec.kv, before.kv)
+            event.prev.kv_bytes = before.kv.n
+            if metadata:
+                rc = rc or self.add_metadata(txn, &before, &event.prev)
         if stamps:
-            rc = self.add_stamp(txn, rec, &event.kv)
+            rc = rc or self.add_stamp(txn, rec, &event.kv)
             if rc == STATUS_OK and has_prev:
                 rc = self.add_stamp(txn, &before, &event.prev)
         self.events.push_back(event)
         self.read_bytes = self.bytes.n
         self.read_hits = self.hits.size()
+        return rc
+
+    cdef Status add_metadata(
+        self, StoreTxn txn, const Record *rec, EventVersion *version
+    ) noexcept nogil:
+        """Encodes the record's metadata. `bytes` must end with the version's event."""
+        cdef size_t at = self.bytes.n
+        cdef Status rc = append_metadata(txn, rec, &self.bytes)
+        version.metadata_bytes = self.bytes.n - at
         return rc
 
     cdef Status add_stamp(
@@ -356,7 +377,7 @@ cdef class EventBatch:
             event = &self.events[self.hits[hit[0]].event]
             if not flags & (W_NODELETE if event.deleted else W_NOPUT):
                 span = self.encoding(event, flags)
-                if self.bytes.err or self.stamped.err:
+                if self.bytes.err or self.extended.err:
                     raise MemoryError
                 # An event that would make the message too large starts the next fragment. The first
                 # event of a message is always taken (invariant 3).
@@ -374,16 +395,18 @@ cdef class EventBatch:
         return size
 
     cdef BatchSpan encoding(self, const BatchEvent *event, uint16_t flags) noexcept:
-        """Returns an event for the current message. If it adds a stamp, it is encoded again."""
+        """Returns an event for the current message. A stamp or metadata needs a new encoding."""
         cdef const EventVersion *last = &event.prev if flags & W_PREV else &event.kv
-        if not (flags & W_STAMPS and (self.lacks_stamp(&event.kv) or self.lacks_stamp(last))):
+        if not flags & (W_STAMPS | W_METADATA):
             return last.event
-        cdef kv_buf *both = &self.stamped
+        if not (self.needs_copy(&event.kv, flags) or self.needs_copy(last, flags)):
+            return last.event
+        cdef kv_buf *both = &self.extended
         kv_buf_clear(both)
-        self.copy_version(&event.kv)
+        self.copy_version(&event.kv, flags)
         cdef size_t n = both.n
         if flags & W_PREV:
-            self.copy_version(&event.prev)
+            self.copy_version(&event.prev, flags)
         return encode_event(
             &self.bytes, event.deleted, kv_slice(both.p, n), kv_slice(both.p + n, both.n - n)
         )
@@ -392,14 +415,22 @@ cdef class EventBatch:
         """Returns whether the current message still lacks the version's stamp."""
         return version.stamp != NULL and version.stamp.message != self.message
 
-    cdef void copy_version(self, const EventVersion *version) noexcept:
-        """Appends a KeyValue to `stamped`, with its stamp if the current message lacks that."""
+    cdef bint needs_copy(self, const EventVersion *version, uint16_t flags) noexcept:
+        """Returns whether copy_version would add a field."""
+        if flags & W_METADATA and version.metadata_bytes:
+            return True
+        return flags & W_STAMPS and self.lacks_stamp(version)
+
+    cdef void copy_version(self, const EventVersion *version, uint16_t flags) noexcept:
+        """Appends a KeyValue to `extended`, with kvnode's own fields that the watcher needs."""
         cdef kv_slice kv = message_of(&self.bytes, version)
         cdef EncodedStamp *stamp = version.stamp
-        kv_put_bytes(&self.stamped, kv.p, kv.n)
-        if self.lacks_stamp(version):
-            kv_put_bytes(&self.stamped, self.bytes.p + stamp.field.at, stamp.field.n)
+        kv_put_bytes(&self.extended, kv.p, kv.n)
+        if flags & W_STAMPS and self.lacks_stamp(version):
+            kv_put_bytes(&self.extended, self.bytes.p + stamp.field.at, stamp.field.n)
             stamp.message = self.message
+        if flags & W_METADATA:
+            kv_put_bytes(&self.extended, kv.p + kv.n, version.metadata_bytes)
 
     cdef SharedBytes *join(self, size_t n) except NULL:
         """Concatenates the selected events, which are n bytes long."""

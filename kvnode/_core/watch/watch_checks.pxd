@@ -11,6 +11,7 @@ cdef struct InterestCounts:
     size_t parked
     size_t prevs
     size_t stamps
+    size_t metadata
 
 ctypedef Interest *InterestPointer
 

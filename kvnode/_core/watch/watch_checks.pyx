@@ -22,6 +22,7 @@ from kvnode._core.watch.watch_structs cimport (
     IN_GROUP,
     IN_INTEREST,
     PARKED,
+    W_METADATA,
     W_PREV,
     W_PROGRESS,
     W_STAMPS,
@@ -75,6 +76,8 @@ cdef class WatcherCensus:
                 counts.prevs += 1
             if watcher.flags & W_STAMPS:  # it wants the time and the author of each revision
                 counts.stamps += 1
+            if watcher.flags & W_METADATA:
+                counts.metadata += 1
         assert stream.alive == alive
         assert stream.at_head == at_head
         assert stream.with_progress == with_progress
@@ -107,4 +110,5 @@ cdef class WatcherCensus:
             assert interest.refs == counts.watchers + (1 if interest.touched else 0)
             assert interest.prevs == counts.prevs
             assert interest.stamps == counts.stamps
+            assert interest.metadata == counts.metadata
         return 0

@@ -15,16 +15,17 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.http2.calls cimport CallHandle
 
 cdef enum:
-    W_PREV = 1  # Watcher.flags; the first six change the content of a response
+    W_PREV = 1  # Watcher.flags; the first seven change the content of a response
     W_NOPUT = 2
     W_NODELETE = 4
     W_FRAGMENT = 8
     W_STAMPS = 16
-    W_BY_REVISION = 32  # one response for each revision, unless it is far behind
-    W_VARIANTS = 64  # the number of combinations of those six
-    W_PROGRESS = 64
-    W_QUIET = 128  # no event since the last tick, so the next tick sends progress
-    W_REPLAY = 256  # it has started in the past, and has not reached the head yet
+    W_METADATA = 32
+    W_BY_REVISION = 64  # one response for each revision, unless it is far behind
+    W_VARIANTS = 128  # the number of combinations of those seven
+    W_PROGRESS = 128
+    W_QUIET = 256  # no event since the last tick, so the next tick sends progress
+    W_REPLAY = 512  # it has started in the past, and has not reached the head yet
 
     AT_HEAD = 0  # Watcher.state; the first two also index Interest.watchers
     AT_LAG = 1
@@ -62,7 +63,8 @@ cdef struct Interest:
     int kind
     uint32_t refs  # its live watchers, plus one while it is touched
     uint32_t prevs  # its watchers that want prev_kv
-    uint32_t stamps  # and those that want stamps
+    uint32_t stamps  # those that want stamps
+    uint32_t metadata  # and those that want metadata
     WatcherList watchers[2]
     # Used by event_batch.
     bint touched  # the current batch has events for it

@@ -17,11 +17,12 @@ from kvnode.base.trees import (
     TREE_HIST,
     TREE_LEASE_KEYS,
     TREE_LEASES,
+    TREE_METADATA,
     TREE_REVS,
 )
 from tests.oracle import counts, key_index
 from tests.oracle.mvcc import Mvcc, Version
-from tests.oracle.records import MESSAGE, TOMBSTONE, Record, decode
+from tests.oracle.records import MESSAGE, METADATA, TOMBSTONE, Record, decode
 from tests.oracle.requests import MASK64, KeyValue
 
 
@@ -61,8 +62,13 @@ def check_state(store: Store, model: Mvcc, *, freed: bool = False) -> None:
         wanted = version.kv or KeyValue(key, mod=version.main)
         assert record.kv == wanted.encode()
         stamp = model.stamps.by_revision[version.main]
-        assert record.flags == TOMBSTONE * (version.kv is None) | MESSAGE * bool(stamp.message)
+        flags = TOMBSTONE * (version.kv is None) | MESSAGE * bool(stamp.message)
+        assert record.flags == flags | METADATA * bool(wanted.metadata)
         assert (record.time_ms, record.author >> 24) == (stamp.time_ms, stamp.kind)
+    with store.begin_read() as txn:
+        metadata = {struct.unpack(">QI4x", key): value for key, value in txn.items(TREE_METADATA)}
+    stored = {place: everything[place][1].kv for place in records}
+    assert metadata == {place: kv.metadata for place, kv in stored.items() if kv and kv.metadata}
     check_index(store, records)
     check_leases(store, model)
     check_counts(store, model, {record_key(record.kv) for record in records.values()})

@@ -23,6 +23,7 @@ from kvnode.base.trees import (
     TREE_LEASE_OWNERS,
     TREE_LEASES,
     TREE_META,
+    TREE_METADATA,
     TREE_REVS,
     TREE_SESSIONS,
     TREE_STAMPS,
@@ -192,6 +193,7 @@ def contents(store: Store) -> dict[str, object]:
             "sessions": dict(txn.items(TREE_SESSIONS)),
             "leases": dict(txn.items(TREE_LEASES)),
             "owners": dict(txn.items(TREE_LEASE_OWNERS)),
+            "metadata": dict(txn.items(TREE_METADATA)),
             "attached": dict(txn.items(TREE_LEASE_KEYS)),
         }
 
@@ -221,6 +223,7 @@ ENDS = [b"", b"", b"\0", b"b", b"c", b"p0", b"\xff", b"\xff\xff\xff", b"a\0", LO
 LEASES = [1, 2, 2, 3, 3, 77, -5, (1 << 63) - 1, 0]
 AUTHORS = [b"", b"\4", b"\3::1", b"\2::1", b"\x0310.0.0.1", b"\2" + b"n" * 500]
 VALUES = [b"", b"0", *SAME_CRC_VALUES, b"v" * 40]
+METADATA = [None] * 8 + [b"", b"t", b"\0\xff", b"m" * 256] * 4 + [b"m" * 257]
 
 
 class LogMaker:
@@ -229,6 +232,7 @@ class LogMaker:
     def __init__(self, seed: int, *, big: bool = True) -> None:
         self.random = random.Random(seed)
         self.stamping = random.Random(seed)  # draws all that concerns stamps
+        self.annotating = random.Random(seed)  # and this, all that concerns metadata
         self.clock_ms = 1 << 40
         self.revision = 1
         self.compacted = 0
@@ -281,6 +285,7 @@ class LogMaker:
             prev_kv=self.flip(0.2),
             ignore_value=ignore_value,
             ignore_lease=self.flip(0.05),
+            metadata=self.annotating.choice(METADATA),
         )
 
     def delete(self) -> Delete:
@@ -299,6 +304,7 @@ class LogMaker:
             min_mod=self.flip(0.1) * self.random.randint(0, self.revision),
             max_create=self.flip(0.1) * self.random.randint(0, self.revision),
             stamps=self.stamping.random() < 0.5,
+            metadata=self.annotating.random() < 0.7,
         )
 
     def compare(self) -> Compare:

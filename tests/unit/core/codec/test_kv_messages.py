@@ -313,7 +313,7 @@ def arguments(draw: st.DrawFn, message: type[Message]) -> dict[str, Any]:
 def test_requests_equal_protobuf(name: str, choose: st.DataObject):
     message, kind = REQUEST[name]
     fields = arguments(choose.draw, message)
-    own = {name: fields.pop(name) for name in ("stamps", "time_ms") if name in fields}
+    own = {name: fields.pop(name) for name in ("stamps", "time_ms", "metadata") if name in fields}
     encoded = getattr(messages, name)(**fields) + deterministic(message(**own))
     fields |= own
     assert encoded == deterministic(message(**fields))
@@ -452,7 +452,7 @@ def test_lengths_around_a_longer_prefix(size: int):
 def test_keyvalue_equals_protobuf(kv: kv_pb2.KeyValue):
     raw = deterministic(kv)
     fields = fields_of(kv)
-    del fields["stamp"]  # it is not part of a stored message
+    del fields["stamp"], fields["metadata"]  # they are not part of a stored message
     assert codec_probe.encode_keyvalue(**fields) == raw
     assert codec_probe.decode_keyvalue(raw) == (Code.OK, fields)
     assert oracle.encode_message("KeyValue", fields) == raw

@@ -159,7 +159,7 @@ def with_crc(body: bytes) -> bytes:
     "change",
     [
         {"version": 3},
-        {"flags": 4},
+        {"flags": 8},
         {"flags": 128},
         {"depth": 64},
         {"zero": 1},

@@ -46,7 +46,7 @@ def run(pair: Pair, maker: LogMaker, calls: int) -> None:
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_responses_match_the_model(kind: str, seed: int, tmp_path: Path) -> None:
-    pair, maker = Pair(new_store(kind, tmp_path / "s")), LogMaker(seed)
+    pair, maker = Pair(new_store(kind, tmp_path / "s"), format=4 - seed % 3), LogMaker(seed)
     pair.apply([maker.opening()])
     for _ in range(10):
         run(pair, maker, 12)
@@ -64,7 +64,7 @@ def test_responses_match_the_model(kind: str, seed: int, tmp_path: Path) -> None
 @pytest.mark.parametrize("seed", SEEDS)
 def test_reads_at_every_revision(seed: int) -> None:
     """Histories survive updates, deletes, compaction and every amount of garbage collection."""
-    pair, maker = Pair(MemStore()), LogMaker(1000 + seed)
+    pair, maker = Pair(MemStore(), format=4), LogMaker(1000 + seed)
     pair.apply([maker.opening()])
     for _ in range(6):
         run(pair, maker, 10)
@@ -79,7 +79,7 @@ def test_reads_at_every_revision(seed: int) -> None:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_crash_loses_only_what_was_not_committed(seed: int) -> None:
     store = MemStore()
-    pair, maker = Pair(store), LogMaker(2000 + seed)
+    pair, maker = Pair(store, format=4), LogMaker(2000 + seed)
     pair.apply([maker.opening()])
     saved = store.clone()
     for _ in range(8):
@@ -98,7 +98,7 @@ def test_a_crash_loses_only_what_was_not_committed(seed: int) -> None:
 def test_same_log_same_state(seed: int, tmp_path: Path) -> None:
     """Batching, member ID, restarts, responding and GC do not affect the state."""
     maker = LogMaker(3000 + seed)
-    pair = Pair(MemStore())
+    pair = Pair(MemStore(), format=4)
     pair.apply([maker.opening()])
     run(pair, maker, 80)
     pair.free_all()
@@ -106,7 +106,7 @@ def test_same_log_same_state(seed: int, tmp_path: Path) -> None:
     for number, store in enumerate([MemStore(), new_store("lmdb", tmp_path / "l"), MemStore()]):
         rng = random.Random(seed * 10 + number)
         machine = Machine(store, 1 + number, 1)
-        for part in regroup(pair.entries, rng):
+        for part in regroup(pair.entries, rng, pair.format):
             machine.apply(part, respond=rng.random() < 0.5)
             if rng.random() < 0.3:
                 machine.free_some(rng.randint(1, 60), rng.choice([None, rng.randint(1, 200)]))
