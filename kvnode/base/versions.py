@@ -51,6 +51,9 @@ FORMAT_PAGE_CHUNKS = 4
 FORMAT_METADATA = 4
 """From this format on, a publication can set the metadata of a key (_core/mvcc/key_metadata)."""
 
+FORMAT_GRANT_INDEX = 4
+"""From this format on, a lease remembers the Raft log index of its grant (_core/lease/leases)."""
+
 
 def require_readable(what: str, format: int) -> None:
     """Raises NewerFormatError if this kvnode can't read `what`, which has this format."""

@@ -31,8 +31,8 @@ Invariants:
   3. A batch of revokes is proposed when the one before it has been applied, so other writes
      alternate with them. While expiry is behind, grants enlarge the next batch (state/backlog), so
      they can't outrun it. A revoke is repeated within a term only if its proposal was refused, or
-     if it was applied without effect, as under a CORRUPT alarm. A repeat of one that is only slow
-     could end a later lease with the same id.
+     if it was applied without effect, as under a CORRUPT alarm. Revokes and checkpoints name the
+     grants that the table had, so they don't affect a later lease with the same id.
   4. The log never holds a shorter remaining time than a later response promised. If a lease has
      one, its keep-alives are answered only after a checkpoint of 0 was applied.
   5. A batch of several revokes deletes a bounded number of keys, as counted when it is proposed.
@@ -53,6 +53,7 @@ from kvnode._core.lease.leases import count_attached
 from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.codes import Kind
 from kvnode.base.connections.authors import EXPIRY
+from kvnode.base.wire import protos
 from kvnode.state.backlog import WorkBacklog
 
 CHECKPOINT_SECONDS = 300  # etcd's interval: longer leases are checkpointed this often
@@ -78,6 +79,7 @@ class LeaseProposal(NamedTuple):
     ids: list[int]
     expires: bool
     checkpoints: Sequence[tuple[int, int]] = ()  # (id, remaining seconds)
+    granted_before: int = 0  # it is only for the leases that were granted before this log index
 
 
 @dataclass
@@ -236,12 +238,13 @@ class Lessor:
         """Marks the leases of an unapplied proposal again, after `on_events`.
 
         The events are from earlier in the log, and may have overwritten its marks. For example, one
-        clears an older checkpoint, or grants a new lease with an id that this proposal revokes.
+        clears an older checkpoint. A grant in an older format has no index, so this proposal
+        affects it even if it only reuses the id.
         """
         if work.expires:
-            self.clock.expect_revokes(work.ids)
+            self.clock.expect_revokes(work.ids, work.granted_before)
         else:
-            self.clock.expect_checkpoints(work.checkpoints)
+            self.clock.expect_checkpoints(work.checkpoints, work.granted_before)
 
     # --- requests
 
@@ -280,9 +283,7 @@ class Lessor:
         time = self.time(now)
         if ended := self._take_due(time):
             self.expired += len(ended)
-            requests = [(int(Kind.LEASE_REVOKE), encode_lease(lease)) for lease in ended]
-            batch = build_batch([{"requests": requests, "author": EXPIRY}])
-            due_work.append(LeaseProposal(batch, ended, expires=True))
+            due_work.append(self._revoke_work(ended))
         points = self.clock.take_checkpoints(time, CHECKPOINTS_MAX)
         if points:
             due_work.append(self._checkpoint_work(points))
@@ -320,12 +321,20 @@ class Lessor:
             for first in range(0, len(points), FINAL_CHECKPOINTS_MAX)
         ]
 
+    def _revoke_work(self, leases: list[int]) -> LeaseProposal:
+        index = self.clock.granted_before
+        grants = protos.LeaseRevokeRequest.encode(granted_before=index)
+        requests = [(int(Kind.LEASE_REVOKE), encode_lease(lease) + grants) for lease in leases]
+        batch = build_batch([{"requests": requests, "author": EXPIRY}])
+        return LeaseProposal(batch, leases, expires=True, granted_before=index)
+
     def _checkpoint_work(self, points: list[tuple[int, int]]) -> LeaseProposal:
-        body = encode_checkpoints(points)
+        index = self.clock.granted_before
+        grants = protos.LeaseCheckpointRequest.encode(granted_before=index)
+        body = encode_checkpoints(points) + grants
         batch = build_batch([{"requests": [(int(Kind.LEASE_CHECKPOINT), body)]}])
-        return LeaseProposal(
-            batch, [lease for lease, _ in points], expires=False, checkpoints=points
-        )
+        leases = [lease for lease, _ in points]
+        return LeaseProposal(batch, leases, expires=False, checkpoints=points, granted_before=index)
 
     def on_applied(self, work: LeaseProposal) -> None:
         """Makes those revokes due again that had no effect."""

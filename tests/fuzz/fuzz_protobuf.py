@@ -54,9 +54,10 @@ def comparable(kind: Kind, message: Message, fields: Any) -> tuple[Any, Any]:
     theirs = fields_of(message)
     if kind in (Kind.PUT_BATCH, Kind.PUBLISH, Kind.TXN_BATCH):
         return fields, theirs.get("puts", theirs.get("txns"))
+    theirs.pop("granted_before", None)  # the state machine reads it separately
     if kind == Kind.LEASE_REVOKE:
         # All messages that start with a lease ID share one decoder.
-        return {"ID": fields["ID"]}, theirs
+        fields = {"ID": fields["ID"]}
     return fields, theirs
 
 

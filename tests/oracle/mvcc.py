@@ -34,6 +34,7 @@ from tests.oracle.requests import (
     Compare,
     Delete,
     KeyValue,
+    LeaseCheckpoint,
     Put,
     PutBatch,
     Range,
@@ -472,7 +473,7 @@ class Mvcc:
         latest = {key: self.latest(key) for key in self.keys}
         return sorted(key for key, kv in latest.items() if kv is not None and kv.lease == lease)
 
-    def lease_grant(self, lease: int, ttl: int) -> tuple[bytes, bytes]:
+    def lease_grant(self, lease: int, ttl: int, index: int = 0) -> tuple[bytes, bytes]:
         self.check_alarms(writes=True)
         if lease == 0:
             raise Refused(Code.LEASE_NOT_FOUND)
@@ -481,14 +482,17 @@ class Mvcc:
         if lease in self.leases:
             raise Refused(Code.LEASE_EXIST)
         ttl = max(ttl, 1)
-        self.leases[lease] = Lease(ttl)
-        self.fold_event(EVENT_LEASE_GRANT, lease, ttl)
+        self.leases[lease] = Lease(ttl, granted_at=index * (self.format >= 4))
+        self.fold_event(EVENT_LEASE_GRANT, lease, ttl, self.leases[lease].granted_at)
         body = sub(1, self.head(self.revision)) + num(2, lease) + num(3, ttl)
         return body, self.outcome(Kind.LEASE_GRANT, False, varint(lease) + varint(ttl))
 
-    def lease_revoke(self, lease: int) -> tuple[bytes, bytes]:
+    def has_grant(self, lease: int, granted_before: int) -> bool:
+        return lease in self.leases and not 0 < granted_before <= self.leases[lease].granted_at
+
+    def lease_revoke(self, lease: int, granted_before: int = 0) -> tuple[bytes, bytes]:
         self.check_alarms(writes=False)
-        if lease not in self.leases:
+        if not self.has_grant(lease, granted_before):
             raise Refused(Code.LEASE_NOT_FOUND)
         keys = self.attached(lease)
         writer = Writer(self.revision + 1)
@@ -499,10 +503,10 @@ class Mvcc:
         self.fold_event(EVENT_LEASE_REVOKE, lease, len(keys))
         return sub(1, self.head(self.revision)), self.outcome(Kind.LEASE_REVOKE, False)
 
-    def lease_checkpoint(self, points: tuple[tuple[int, int], ...]) -> tuple[bytes, bytes]:
-        for id_, remaining in points:
-            lease = self.leases.get(id_)
-            if lease is not None:
+    def lease_checkpoint(self, req: LeaseCheckpoint) -> tuple[bytes, bytes]:
+        for id_, remaining in req.points:
+            if self.has_grant(id_, req.granted_before):
+                lease = self.leases[id_]
                 lease.remaining = remaining if 0 <= remaining < lease.ttl else 0
                 self.fold_event(EVENT_LEASE_CHECKPOINT, id_, lease.remaining)
         return sub(1, self.head(self.revision)), self.outcome(Kind.LEASE_CHECKPOINT, False)
@@ -602,6 +606,7 @@ class Lease:
     remaining: int = 0  # 0 means the full TTL
     user: bytes = b""
     address: bytes = b""
+    granted_at: int = 0
 
 
 @dataclass

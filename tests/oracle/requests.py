@@ -279,10 +279,11 @@ class LeaseGrant:
 @dataclass(frozen=True)
 class LeaseRevoke:
     lease: int
+    granted_before: int = 0
     kind = Kind.LEASE_REVOKE
 
     def encode(self) -> bytes:
-        return num(1, self.lease)
+        return num(1, self.lease) + num(1000, self.granted_before)
 
 
 @dataclass(frozen=True)
@@ -301,10 +302,12 @@ class LeasePurge:
 @dataclass(frozen=True)
 class LeaseCheckpoint:
     points: tuple[tuple[int, int], ...]  # lease, remaining seconds
+    granted_before: int = 0
     kind = Kind.LEASE_CHECKPOINT
 
     def encode(self) -> bytes:
-        return b"".join(sub(1, num(1, lease) + num(2, left)) for lease, left in self.points)
+        points = b"".join(sub(1, num(1, lease) + num(2, left)) for lease, left in self.points)
+        return points + num(1000, self.granted_before)
 
 
 @dataclass(frozen=True)

@@ -250,9 +250,9 @@ class StateMachine:
         if isinstance(request, LeasePurge):
             return self.lease_purge(request)
         if isinstance(request, LeaseRevoke):
-            return mvcc.lease_revoke(request.lease)
+            return mvcc.lease_revoke(request.lease, request.granted_before)
         if isinstance(request, LeaseCheckpoint):
-            return mvcc.lease_checkpoint(request.points)
+            return mvcc.lease_checkpoint(request)
         if isinstance(request, EndSessions):
             return self.end_sessions(request)
         user = 0 if group.user == USER_NODE else group.user
@@ -283,7 +283,7 @@ class StateMachine:
         return Stamp(group.time_ms, group.author[1:], sum(group.author[:1]))
 
     def lease_grant(self, group: Group, request: LeaseGrant) -> tuple[bytes, bytes]:
-        result = self.mvcc.lease_grant(request.lease, request.ttl)
+        result = self.mvcc.lease_grant(request.lease, request.ttl, self.applied)
         kind, name = group.author[:1], group.author[1:]
         address, _, user = name.partition(b"\0") if kind in (b"\3", b"\5") else (b"", b"", b"")
         login = self.stamp_of(replace(group, author=b"")).author

@@ -3,7 +3,7 @@
 Lifetimes are the same as in kv_messages.pxd.
 """
 
-from libc.stdint cimport int64_t, uint8_t
+from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_rd, kv_slice
 from kvnode._core.shared.codes cimport Code, ItemStatus
@@ -28,6 +28,7 @@ cdef Code decode_lease_grant(const uint8_t *p, size_t n, LeaseReq *out) noexcept
 cdef Code decode_lease(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil
 cdef Code decode_lease_purge(const uint8_t *p, size_t n, LeasePurge *out) noexcept nogil
 cdef ItemStatus next_checkpoint(kv_rd *reader, LeaseCheckpoint *out) noexcept nogil
+cdef uint64_t read_granted_before(kv_slice body) noexcept nogil
 cdef Code check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nogil
 
 cdef Code lease_grant_complete(

@@ -39,6 +39,7 @@ from kvnode._core.codec.field_numbers cimport (
     FIELD_LEASE_PURGE_ID,
     FIELD_LEASE_PURGE_USER,
     FIELD_LEASE_PURGE_WITH_KEYS,
+    FIELD_LEASE_REVOKE_GRANTED_BEFORE,
     FIELD_LEASE_TIME_TO_LIVE_ID,
     FIELD_LEASE_TIME_TO_LIVE_KEYS,
     TAG_LEASE_GRANT_ID,
@@ -113,6 +114,15 @@ cdef ItemStatus next_checkpoint(kv_rd *reader, LeaseCheckpoint *out) noexcept no
         return ITEM_MALFORMED if fields.reader.bad else ITEM_END
     reader[0] = fields.reader
     return ITEM_MALFORMED if decode_checkpoint(fields.data, out) else ITEM_READ
+
+
+cdef uint64_t read_granted_before(kv_slice body) noexcept nogil:
+    """Returns that field of a checked revoke or checkpoint request, or 0. Its number is shared."""
+    cdef Fields fields = fields_of(body.p, body.n)
+    cdef int64_t index = 0
+    while next_field(&fields):
+        read_int(&fields, FIELD_LEASE_REVOKE_GRANTED_BEFORE, &index)
+    return index
 
 
 cdef Code check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nogil:

@@ -45,6 +45,7 @@ from kvnode._core.lease.leases cimport (
     Lease,
     LeaseEvent,
     decode_lease_record,
+    is_meant,
 )
 from kvnode._core.storage.store cimport (
     STATUS_OK,
@@ -65,6 +66,7 @@ cdef enum:
 ctypedef struct LeaseSlot:
     int64_t id
     uint64_t serial  # distinguishes it from earlier leases with the same id
+    uint64_t granted_at  # as in Lease
     int64_t expiry  # microseconds of lease time
     int64_t ttl  # granted seconds
     int64_t persisted  # remaining seconds according to the Raft log; 0: the whole TTL
@@ -104,6 +106,7 @@ cdef class LeaseClock:
     cdef uint64_t serial
     cdef int64_t checkpoint_us
     cdef readonly uint64_t renewed
+    cdef readonly uint64_t granted_before  # a log index above that of each lease in the table
     # A listing first moves all leases into a heap, and then takes them out in order.
     cdef uint64_t listing  # its number
     cdef unordered_map[uint64_t, LeaseSlot].iterator unvisited  # the next slot to move
@@ -112,7 +115,7 @@ cdef class LeaseClock:
 
     def __cinit__(self, long long checkpoint_seconds=300):
         self.checkpoint_us = checkpoint_seconds * SECOND_US
-        self.start_listing()
+        self.clear()
 
     # --- the table
 
@@ -124,17 +127,18 @@ cdef class LeaseClock:
         cdef unordered_map[uint64_t, LeaseSlot].iterator position = self.slots.find(mix(id))
         return &dereference(position).second if position != self.slots.end() else NULL
 
-    cdef int add(
-        self, int64_t id, int64_t ttl, int64_t persisted, int64_t left, int64_t now
-    ) except -1:
-        """Adds a lease with `left` seconds to live, replacing any with the same id."""
+    cdef int add(self, int64_t id, Lease lease, int64_t now) except -1:
+        """Adds a lease whose remaining time runs from `now`, replacing any with the same id."""
+        cdef int64_t left = lease.remaining or lease.ttl
+        self.granted_before = max(self.granted_before, lease.granted_at + 1)
         self.serial += 1
         cdef LeaseSlot slot = LeaseSlot(
             id=id,
             serial=self.serial,
+            granted_at=lease.granted_at,
             expiry=now + left * SECOND_US,
-            ttl=ttl,
-            persisted=persisted,
+            ttl=lease.ttl,
+            persisted=lease.remaining,
             listing=self.listing,  # a listing that has started must not include it (invariant 4)
             revoking=False,
             clearing=False,
@@ -161,6 +165,7 @@ cdef class LeaseClock:
     def clear(self):
         """Forgets all leases."""
         self.slots.clear()
+        self.granted_before = 1
         self.expiries = Heap()
         self.checkpoint_times = Heap()
         self.start_listing()
@@ -180,8 +185,7 @@ cdef class LeaseClock:
                     return bytes_of(scan.key)
                 if decode_lease_record(scan.key, scan.value, &id, &lease) != STATUS_OK:
                     raise CorruptionError("a stored lease is corrupt (CRC or header)")
-                # A remaining time of 0 stands for the whole TTL.
-                self.add(id, lease.ttl, lease.remaining, lease.remaining or lease.ttl, now)
+                self.add(id, lease, now)
                 count_max -= 1
         finally:
             if scan_close(&scan) != STATUS_OK:
@@ -196,13 +200,15 @@ cdef class LeaseClock:
         cdef size_t i
         cdef size_t granted = 0
         cdef size_t revoked = 0
+        cdef Lease lease
         cdef LeaseSlot *slot
         for i in range(len(rows) // sizeof(LeaseEvent)):
             # The table was loaded at `after_index`, so it already includes the events up to there.
             if event[i].index <= after_index:
                 continue
             if event[i].what == LEASE_GRANTED:
-                self.add(event[i].id, event[i].ttl, event[i].detail.remaining, event[i].ttl, now)
+                lease = Lease(ttl=event[i].ttl, remaining=0, granted_at=event[i].detail.granted_at)
+                self.add(event[i].id, lease, now)
                 granted += 1
             elif event[i].what == LEASE_REVOKED:
                 self.remove(event[i].id)
@@ -330,23 +336,23 @@ cdef class LeaseClock:
                 expired.append(slot.id)
         return expired
 
-    def expect_revokes(self, ids):
+    def expect_revokes(self, ids, uint64_t granted_before):
         """Marks these leases as being revoked, because a revoke of their ids has been proposed."""
         cdef LeaseSlot *slot
         for id in ids:
             slot = self.find(id)
-            if slot != NULL and not slot.revoking:
+            if slot != NULL and not slot.revoking and is_meant(slot.granted_at, granted_before):
                 slot.revoking = True
                 self.serial += 1
                 slot.serial = self.serial  # disowns its entries in the heaps (invariant 1)
 
-    def expect_checkpoints(self, checkpoints):
+    def expect_checkpoints(self, checkpoints, uint64_t granted_before):
         """Makes keep-alives clear these (id, remaining seconds), which have been proposed."""
         cdef LeaseSlot *slot
         for id, left in checkpoints:
             slot = self.find(id)
             # A checkpoint of 0 counts only once it is applied (invariant 3).
-            if slot != NULL and left:
+            if slot != NULL and left and is_meant(slot.granted_at, granted_before):
                 slot.persisted = left
 
     def retry_revokes(self, ids):

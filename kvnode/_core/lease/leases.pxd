@@ -8,8 +8,6 @@ from kvnode._core.storage.store cimport Status, StoreTxn
 from kvnode._core.txn.writer cimport KeyWriter
 
 cdef enum:
-    LEASE_BYTES = 24  # a stored lease
-
     # values of LeaseEvent.what
     LEASE_GRANTED = 1
     LEASE_REVOKED = 2
@@ -22,9 +20,15 @@ cdef inline int64_t lease_ttl_max() noexcept nogil:
 ctypedef struct Lease:
     int64_t ttl  # granted, seconds
     int64_t remaining  # persisted, seconds; 0: the whole ttl
+    uint64_t granted_at  # the log index of its grant; 0 if it was restored, or has an older format
+
+cdef inline bint is_meant(uint64_t granted_at, uint64_t granted_before) noexcept nogil:
+    """Whether a revoke or a checkpoint is for this grant of its ID. 0 stands for any grant."""
+    return granted_before == 0 or granted_at < granted_before
 
 ctypedef union LeaseEventDetail:
-    int64_t remaining  # for a grant or a checkpoint: as in Lease
+    uint64_t granted_at  # for a grant: as in Lease
+    int64_t remaining  # for a checkpoint: as in Lease
     uint64_t deleted_keys  # for a revoke
 
 # The applier sends these 40 bytes to consensus for each change of a lease, in apply order.
@@ -57,10 +61,10 @@ cdef Status lease_keys(
 ) noexcept nogil
 
 cdef Code lease_grant(
-    KeyWriter *writer, uint64_t index, int64_t id, int64_t ttl, kv_buf *events
+    KeyWriter *writer, uint64_t index, int64_t id, int64_t ttl, bint with_index, kv_buf *events
 ) except CODE_RAISED nogil
 cdef Code lease_revoke(
-    KeyWriter *writer, uint64_t index, int64_t id, kv_buf *events
+    KeyWriter *writer, uint64_t index, int64_t id, uint64_t granted_before, kv_buf *events
 ) except CODE_RAISED nogil
 cdef Code lease_checkpoint(
     KeyWriter *writer, uint64_t index, kv_slice body, kv_buf *events

@@ -13,12 +13,15 @@ TREE_LEASES: key lease id, u64 BE (an int64 as its bits). Value:
     0  u32 crc32c of the key and of bytes 4..   4  u8 version = 1   5  u8[3] zero
     8  i64 granted TTL, seconds
    16  i64 remaining seconds at the last checkpoint; 0: the whole TTL
+   24  u64 the Raft log index of the grant. It is left out if it is 0
 
 Invariants:
 1. TREE_LEASE_KEYS has (lease, main, sub) exactly if (main, sub) is a key's latest record and has
    that lease. The lease then exists. GC never deletes such a record, because it is the latest.
 2. A revoke deletes its keys in byte order, in one revision. Without keys it uses no revision.
 3. The state hash covers grants, revokes and checkpoints. Attachments follow from the records.
+4. The leader's revokes and checkpoints don't affect a grant that it had not seen yet. They name the
+   index before which it knew all grants, because a client may grant the same ID again meanwhile.
 
 owners.pyx stores who granted a lease.
 state/lessor.py handles expiry. lease_messages.pyx fills in generated ids and the minimum TTL.
@@ -45,7 +48,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.slices cimport bytes_of
-from kvnode._core.codec.lease_messages cimport LeaseCheckpoint, next_checkpoint
+from kvnode._core.codec.lease_messages cimport LeaseCheckpoint, next_checkpoint, read_granted_before
 from kvnode._core.lease.owners cimport owner_delete
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, decode_lease_entry, lease_entry
 from kvnode._core.mvcc.records cimport (
@@ -93,24 +96,27 @@ kv_crc_init()
 
 cdef enum:
     LEASE_VERSION = 1
+    LEASE_BYTES_MIN = 24
+    LEASE_BYTES_MAX = 32
 
 
 # --- stored leases --------------------------------------------------------------------------------
 
-cdef inline uint32_t lease_crc(const uint8_t *name, const uint8_t *value) noexcept nogil:
-    return kv_crc32c(kv_crc32c(0, name, 8), value + 4, LEASE_BYTES - 4)
+cdef inline uint32_t lease_crc(const uint8_t *name, kv_slice value) noexcept nogil:
+    return kv_crc32c(kv_crc32c(0, name, 8), value.p + 4, value.n - 4)
 
 
 cdef Status decode_lease_record(
     kv_slice key, kv_slice value, int64_t *id, Lease *lease
 ) noexcept nogil:
-    if key.n != 8 or value.n != LEASE_BYTES or value.p[4] != LEASE_VERSION:
+    if key.n != 8 or value.n not in (LEASE_BYTES_MIN, LEASE_BYTES_MAX):
         return STATUS_CORRUPT
-    if kv_load_u32(value.p) != lease_crc(key.p, value.p):
+    if value.p[4] != LEASE_VERSION or kv_load_u32(value.p) != lease_crc(key.p, value):
         return STATUS_CORRUPT
     id[0] = <int64_t>kv_load_be64(key.p)
     lease.ttl = <int64_t>kv_load_u64(value.p + 8)
     lease.remaining = <int64_t>kv_load_u64(value.p + 16)
+    lease.granted_at = kv_load_u64(value.p + 24) if value.n == LEASE_BYTES_MAX else 0
     return STATUS_OK
 
 
@@ -123,15 +129,17 @@ cdef Status lease_get(StoreTxn txn, int64_t id, Lease *lease) noexcept nogil:
 
 
 cdef Status lease_put(const KeyWriter *writer, int64_t id, const Lease *lease) noexcept nogil:
-    cdef uint8_t value[LEASE_BYTES]
+    cdef uint8_t value[LEASE_BYTES_MAX]
     cdef uint8_t space[8]
     cdef kv_slice key = id_key(space, id)
-    memset(value, 0, LEASE_BYTES)
+    cdef size_t size = LEASE_BYTES_MAX if lease.granted_at else LEASE_BYTES_MIN
+    memset(value, 0, size)
     value[4] = LEASE_VERSION
     kv_store_u64(value + 8, <uint64_t>lease.ttl)
     kv_store_u64(value + 16, <uint64_t>lease.remaining)
-    kv_store_u32(value, lease_crc(space, value))
-    return store_put(writer.txn, TREE_LEASES, key, kv_slice(&value[0], LEASE_BYTES))
+    kv_store_u64(value + 24, lease.granted_at)
+    kv_store_u32(value, lease_crc(space, kv_slice(&value[0], size)))
+    return store_put(writer.txn, TREE_LEASES, key, kv_slice(&value[0], size))
 
 
 # --- attached keys --------------------------------------------------------------------------------
@@ -216,8 +224,15 @@ cdef LeaseEvent *add_event(
     return event
 
 
+cdef bint find_grant(
+    StoreTxn txn, int64_t id, uint64_t granted_before, Lease *lease
+) except -1 nogil:
+    """Reads the lease of a revoke or a checkpoint. Returns False if it has ended (invariant 4)."""
+    return exists(lease_get(txn, id, lease)) and is_meant(lease.granted_at, granted_before)
+
+
 cdef Code lease_grant(
-    KeyWriter *writer, uint64_t index, int64_t id, int64_t ttl, kv_buf *events
+    KeyWriter *writer, uint64_t index, int64_t id, int64_t ttl, bint with_index, kv_buf *events
 ) except CODE_RAISED nogil:
     """Executes a grant, and appends a LeaseEvent to `events`. A refused grant writes nothing."""
     cdef Lease lease
@@ -227,15 +242,16 @@ cdef Code lease_grant(
         return CODE_LEASE_TTL_TOO_LARGE
     if exists(lease_get(writer.txn, id, &lease)):
         return CODE_LEASE_EXIST
-    lease = Lease(ttl=ttl, remaining=0)
+    lease = Lease(ttl=ttl, remaining=0, granted_at=index if with_index else 0)
     must(lease_put(writer, id, &lease))
-    fold_event(&writer.hash, EVENT_LEASE_GRANT, id, ttl)
-    add_event(events, LEASE_GRANTED, index, id, &lease)
+    fold_event(&writer.hash, EVENT_LEASE_GRANT, id, ttl, lease.granted_at)
+    cdef LeaseEvent *event = add_event(events, LEASE_GRANTED, index, id, &lease)
+    event.detail.granted_at = lease.granted_at
     return CODE_OK
 
 
 cdef Code lease_revoke(
-    KeyWriter *writer, uint64_t index, int64_t id, kv_buf *events
+    KeyWriter *writer, uint64_t index, int64_t id, uint64_t granted_before, kv_buf *events
 ) except CODE_RAISED nogil:
     """Executes a revoke, and appends a LeaseEvent to `events`. A refused revoke writes nothing.
 
@@ -244,7 +260,7 @@ cdef Code lease_revoke(
     cdef uint8_t space[8]
     cdef uint64_t count
     cdef Lease lease
-    if not exists(lease_get(writer.txn, id, &lease)):
+    if not find_grant(writer.txn, id, granted_before, &lease):
         return CODE_LEASE_NOT_FOUND
     kv_buf_clear(&writer.keys)
     must(lease_keys(writer.txn, id, &writer.keys, &writer.value, &count))
@@ -268,9 +284,10 @@ cdef Code lease_checkpoint(
     cdef LeaseCheckpoint checkpoint
     cdef Lease lease
     cdef kv_rd reader
+    cdef uint64_t granted_before = read_granted_before(body)
     kv_rd_init(&reader, body.p, body.n)
     while next_checkpoint(&reader, &checkpoint) == ITEM_READ:
-        if not exists(lease_get(writer.txn, checkpoint.id, &lease)):
+        if not find_grant(writer.txn, checkpoint.id, granted_before, &lease):
             continue
         lease.remaining = checkpoint.remaining if 0 <= checkpoint.remaining < lease.ttl else 0
         must(lease_put(writer, checkpoint.id, &lease))

@@ -104,6 +104,7 @@ from kvnode._core.codec.lease_messages cimport (
     decode_lease,
     decode_lease_grant,
     decode_lease_purge,
+    read_granted_before,
 )
 from kvnode._core.codec.publish_request cimport Publication, decode_publication
 from kvnode._core.codec.request_checks cimport (
@@ -164,7 +165,7 @@ from kvnode._core.txn.writer cimport (
     writer_set_compacted,
 )
 
-from kvnode.base.versions import FORMAT_LEASE_OWNERS, FORMAT_METADATA
+from kvnode.base.versions import FORMAT_GRANT_INDEX, FORMAT_LEASE_OWNERS, FORMAT_METADATA
 
 cdef enum:
     # AlarmRequest.action
@@ -179,6 +180,7 @@ cdef enum:
 # Each gateway enforces its own --max-txn-ops. In the Raft log, only the budget limits a
 # transaction.
 cdef int64_t TXN_OPS_UNBOUNDED = <int64_t>1 << 40
+cdef uint8_t format_grant_index = FORMAT_GRANT_INDEX
 cdef uint8_t format_lease_owners = FORMAT_LEASE_OWNERS
 cdef uint8_t format_metadata = FORMAT_METADATA
 
@@ -540,7 +542,10 @@ cdef Code do_lease_grant(RequestExecutor *executor, kv_slice body) except CODE_R
     kv_put_varint(&executor.tail, request.id)
     kv_put_varint(&executor.tail, request.ttl)
     cdef KeyWriter *writer = &executor.writer
-    code = lease_grant(writer, executor.index, request.id, request.ttl, &executor.leases)
+    cdef bint with_index = executor.format >= format_grant_index
+    code = lease_grant(
+        writer, executor.index, request.id, request.ttl, with_index, &executor.leases
+    )
     if code == CODE_OK and executor.format >= format_lease_owners:
         record_grantor(writer, request.id, writer.stamp_source.user, writer.stamp_source.author)
     return code
@@ -549,7 +554,9 @@ cdef Code do_lease_grant(RequestExecutor *executor, kv_slice body) except CODE_R
 cdef Code do_lease_revoke(RequestExecutor *executor, kv_slice body) except CODE_RAISED nogil:
     cdef LeaseReq request
     cdef Code code = decode_lease(body.p, body.n, &request) or alarm_code(executor, writes=False)
-    return code or lease_revoke(&executor.writer, executor.index, request.id, &executor.leases)
+    return code or lease_revoke(
+        &executor.writer, executor.index, request.id, read_granted_before(body), &executor.leases
+    )
 
 
 cdef Code do_lease_purge(RequestExecutor *executor, kv_slice body) except CODE_RAISED nogil:
@@ -567,7 +574,9 @@ cdef Code do_lease_purge(RequestExecutor *executor, kv_slice body) except CODE_R
         return CODE_LEASE_NOT_FOUND
     if not request.with_keys and has_keys(writer.txn, request.id):
         return CODE_LEASE_NOT_FOUND
-    return lease_revoke(writer, executor.index, request.id, &executor.leases)
+    return lease_revoke(
+        writer, executor.index, request.id, granted_before=0, events=&executor.leases
+    )
 
 
 cdef Code do_lease_checkpoint(RequestExecutor *executor, kv_slice body) except CODE_RAISED nogil:

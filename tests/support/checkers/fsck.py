@@ -121,10 +121,13 @@ def check_leases(store: Store, model: Mvcc) -> None:
     with store.begin_read() as txn:
         leases = {}
         for name, value in txn.items(TREE_LEASES):
-            _crc, _version, ttl, remaining = struct.unpack("<IB3xqq", value)
-            leases[struct.unpack(">q", name)[0]] = (ttl, remaining)
+            _crc, _version, ttl, remaining = struct.unpack_from("<IB3xqq", value)
+            granted_at = int.from_bytes(value[24:], "little")
+            leases[struct.unpack(">q", name)[0]] = (ttl, remaining, granted_at)
         attached = [struct.unpack(">qQI", key) for key, _ in txn.items(TREE_LEASE_KEYS)]
-    assert leases == {i: (lease.ttl, lease.remaining) for i, lease in model.leases.items()}
+    assert leases == {
+        i: (lease.ttl, lease.remaining, lease.granted_at) for i, lease in model.leases.items()
+    }
     heads = [versions[-1] for versions in model.keys.values() if versions[-1].kv is not None]
     wanted = sorted((v.kv.lease & MASK64, v.main, v.sub) for v in heads if v.kv.lease)
     assert [(lease & MASK64, main, sub) for lease, main, sub in attached] == wanted

@@ -232,7 +232,7 @@ class LogMaker:
     def __init__(self, seed: int, *, big: bool = True) -> None:
         self.random = random.Random(seed)
         self.stamping = random.Random(seed)  # draws all that concerns stamps
-        self.annotating = random.Random(seed)  # and this, all that concerns metadata
+        self.annotating = random.Random(seed)  # and this, what format 4 has added
         self.clock_ms = 1 << 40
         self.revision = 1
         self.compacted = 0
@@ -265,14 +265,15 @@ class LogMaker:
         return self.random.choice(LEASES)
 
     def lease_request(self) -> Request:
+        granted_before = self.annotating.choice([0, 0, self.annotating.randrange(200)])
         kind = self.random.random()
         if kind < 0.6:
             ttl = self.random.choice([1, 2, 60, 600, 0, -1, 9_000_000_000, 9_000_000_001])
             return LeaseGrant(self.lease(), ttl)
         if kind < 0.85:
-            return LeaseRevoke(self.lease())
+            return LeaseRevoke(self.lease(), granted_before)
         points = [(self.lease(), self.random.choice([0, 1, 30, 599, -1, 1 << 62]))]
-        return LeaseCheckpoint(tuple(points * self.random.choice([1, 1, 2])))
+        return LeaseCheckpoint(tuple(points * self.random.choice([1, 1, 2])), granted_before)
 
     # --- requests
 

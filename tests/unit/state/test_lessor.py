@@ -605,3 +605,18 @@ def test_the_silence_of_a_gateway_before_the_first_tick_extends_no_lease() -> No
     loaded_at = lessor.time(50 * SECOND)
     lessor.tick(50 * SECOND + TICK, heartbeats=[SECOND])
     assert lessor.time(50 * SECOND + TICK) == loaded_at
+
+
+@pytest.mark.parametrize(("granted_at", "ttl"), [(0, 0), (3, 60)])
+def test_a_proposed_revoke_marks_only_a_grant_that_it_will_end(granted_at: int, ttl: int) -> None:
+    world = World()
+    world.grant(7, 1)
+    for _ in range(10):
+        world.now += TICK
+        world.lessor.tick(world.now)
+    (work,) = world.lessor.take_work(world.now)
+    again = rows((2, 7, 1, 0, REVOKED), (3, 7, 60, granted_at, GRANTED))
+    world.lessor.on_events(again, world.now)
+    world.lessor.expect(work)
+    assert world.keep(7) == [ttl]
+    world.lessor.clock.check()

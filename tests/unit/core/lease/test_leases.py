@@ -208,3 +208,17 @@ def test_fuzz() -> None:
             at = rng.randrange(len(data) + 1)
             data[at : at + rng.randrange(3)] = rng.randbytes(rng.randrange(3))
         fuzz_leases.fuzz(bytes([rng.randrange(256)]) + bytes(data))
+
+
+@pytest.mark.parametrize(("format", "survives"), [(3, False), (4, True)])
+def test_the_leaders_entries_pass_over_a_later_grant_of_the_id(format: int, survives: bool) -> None:
+    pair = Pair(MemStore(), format=format)
+    pair.apply([[Group([LeaseGrant(7, 60)])], [Group([LeaseRevoke(7), LeaseGrant(7, 600)])]])
+    pair.open()
+    pair.apply([[Group([LeaseCheckpoint(((7, 5),), granted_before=2)])]])
+    assert (events(pair.machine) == []) == survives
+    pair.apply([[Group([LeaseRevoke(7, granted_before=2)])]])
+    assert (7 in pair.model.mvcc.leases) == survives
+    check_state(pair.store, pair.model.mvcc)
+    pair.apply([[Group([LeaseRevoke(7, granted_before=3)])]])
+    assert not pair.model.mvcc.leases
