@@ -113,7 +113,7 @@ def compare(lineages: Lineages, name: str, client: Client) -> RestoreTestResult:
         tempfile.TemporaryDirectory(dir=temporary_folder("/var/tmp", "/tmp") or None) as folder,
     ):
         try:
-            live_keys = _all_keys(partial(client.range, revision=point.revision))
+            live_keys = _all_keys(partial(client.range, revision=point.revision, metadata=True))
             live.writelines(map(_digest, live_keys))
         except RequestError as error:
             if error.code not in (Code.COMPACTED, Code.FUTURE_REV):
@@ -195,7 +195,7 @@ def _compare_keys(store: LmdbStore, live: BinaryIO, revision: int) -> None:
 
 def _digest(kv: KeyValue) -> bytes:
     numbers = len(kv.key), kv.create_revision, kv.mod_revision, kv.version, kv.lease
-    head = b"%d %d %d %d %d " % numbers
+    head = b"%d %d %d %d %d %r " % (*numbers, kv.metadata)
     return hashlib.sha256(head + kv.key + kv.value).digest()[:_DIGEST_BYTES]
 
 
@@ -208,7 +208,7 @@ def read_range(store: Store, start: bytes, end: bytes, limit: int) -> RangeResul
     """Reads from a store that no node serves. Errors: RequestError."""
     with closing(RangeReader(store)) as reader:
         reader.refresh()
-        code, body = reader.serve(Kind.RANGE, range_request(start, end, limit=limit))
+        code, body = reader.serve(Kind.RANGE, range_request(start, end, limit=limit, metadata=True))
     if code:
         raise RequestError(Code(code))
     return RangeResult.decode(body)

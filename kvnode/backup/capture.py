@@ -201,6 +201,7 @@ class ChangeCapture:
                 start_revision=self.tail.last,
                 fragment=fragment,
                 stamps=True,
+                metadata=True,
             )
             stream.send(protos.WatchRequest.encode(create_request=create))
             storing = asyncio.create_task(self._store())

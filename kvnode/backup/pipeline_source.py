@@ -34,13 +34,14 @@ from kvnode.backup.restore.restore_point import RestorePoint, choose
 from kvnode.base.errors import DiskError
 from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import from_ms, just_before, to_ms
+from kvnode.base.trees import BUCKETS, TREE_METADATA
 from kvnode.client.messages import prefix_range
 from kvnode.client.results import Event, Header, KeyValue, RangeResult
 from kvnode.pipeline.recorded_past import Excerpt, Gap, RecordedPast, RevisionOrTime
 
 _NO_END = b"\0"
 _CACHE_KIB = 64 << 10  # with the default of 2 MiB, nearly every change reads and writes a page
-_COLUMNS = "key", "mod_revision", "create_revision", "version", "value", "lease"
+_COLUMNS = "key", "mod_revision", "create_revision", "version", "value", "lease", "metadata"
 
 
 class _Row(NamedTuple):
@@ -53,6 +54,7 @@ class _Row(NamedTuple):
     """It is 0 for a deletion."""
     value: bytes
     lease: int
+    metadata: bytes
     since: int
     """The first revision of the excerpt at which a read sees this row."""
 
@@ -201,17 +203,32 @@ def _snapshot_rows(archive: Archive, point: RestorePoint, prefix: bytes) -> Iter
     """Yields the records of a prefix up to the point's revision, the oldest first."""
     with closing(point.download(archive, destination="")) as source:
         source.check()
+        # Both buckets are sorted by the names of the records.
+        metadata = source.file.walk(BUCKETS[TREE_METADATA])
+        entry = next(metadata, None)
         for name, record, _ in source.file.walk(b"key"):
             if revision_of_name(name) > point.revision:
                 return
             if prefix in record:  # far cheaper than decoding
                 stored = KeyValue.decode(record)
                 if stored.key.startswith(prefix):
+                    while entry and entry[0] < name:
+                        entry = next(metadata, None)
+                    stored.metadata = entry[1] if entry and entry[0] == name else b""
                     yield _row(stored, point.revision)
 
 
 def _row(kv: KeyValue, since: int) -> _Row:
-    return _Row(kv.key, kv.mod_revision, kv.create_revision, kv.version, kv.value, kv.lease, since)
+    return _Row(
+        kv.key,
+        kv.mod_revision,
+        kv.create_revision,
+        kv.version,
+        kv.value,
+        kv.lease,
+        kv.metadata,
+        since,
+    )
 
 
 class _SqliteExcerpt(Excerpt):
@@ -242,7 +259,7 @@ class _SqliteExcerpt(Excerpt):
             ) from None
 
     def _load(self, archive: Archive, point: RestorePoint, prefix: bytes) -> None:
-        insert = "REPLACE INTO keys VALUES (?, ?, ?, ?, ?, ?, ?)"
+        insert = "REPLACE INTO keys VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
         self._table.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
         self._table.execute(
             f"CREATE TABLE keys ({', '.join(_COLUMNS)}, since, UNIQUE (key, since))"

@@ -68,7 +68,9 @@ TREES = {
     TREE_TAILS: TreeInfo("tails", store_crc=False),
     TREE_STAMPS: TreeInfo("stamps", store_crc=False, entry_check=True, bucket=b"kvnode_stamps"),
     TREE_LEASE_OWNERS: TreeInfo("lease_owners", since_format=FORMAT_LEASE_OWNERS, entry_check=True),
-    TREE_METADATA: TreeInfo("metadata", since_format=FORMAT_METADATA, entry_check=True),
+    TREE_METADATA: TreeInfo(
+        "metadata", since_format=FORMAT_METADATA, entry_check=True, bucket=b"kvnode_metadata"
+    ),
 }
 
 TREE_COUNT = len(TREES)

@@ -131,13 +131,16 @@ cdef KeyValueParts parts_of(const EncodedEvent *change) noexcept nogil:
     return parts
 
 
-cdef kv_slice without_stamp(kv_slice kv) noexcept nogil:
-    """Returns a KeyValue without its last field, if that is the stamp."""
+cdef kv_slice without_stamp(kv_slice kv, kv_buf *scratch) noexcept nogil:
+    """Returns a KeyValue without its stamp. It is copied to `scratch` only if it has one."""
     cdef Fields fields = fields_of(kv.p, kv.n)
     cdef size_t at = 0
     while next_field(&fields):
-        if fields.tag == LONG_TAG_KEY_VALUE_STAMP and fields.reader.p == fields.reader.end:
-            return kv_slice(kv.p, at)
+        if fields.tag == LONG_TAG_KEY_VALUE_STAMP:
+            kv_buf_clear(scratch)
+            kv_put_bytes(scratch, kv.p, at)
+            kv_put_bytes(scratch, fields.reader.p, fields.reader.end - fields.reader.p)
+            return kv_slice(scratch.p, scratch.n)
         at = fields.reader.p - kv.p
     return kv
 
@@ -246,7 +249,7 @@ cdef class ChangeBuffer:
     cdef readonly size_t size
     cdef readonly bint stamped
     cdef bint keep_first, ignore_stamps
-    cdef kv_buf events, kv  # `kv` is scratch space, for adding a stamp to a KeyValue
+    cdef kv_buf events, kv  # `kv` is scratch space, for changing a KeyValue's stamp
     cdef kv_buf recent  # a FingerprintPair for each of the last revisions up to `last`
     cdef set leases  # the IDs in the whole revisions in `events`
     cdef int64_t first_ms, last_ms  # of the whole revisions in `events`
@@ -385,7 +388,7 @@ cdef class ChangeBuffer:
         """`begins`: it is the first event of its revision."""
         cdef kv_slice kv = change.kv
         if not begins:
-            kv = without_stamp(kv)  # each fragment repeats it
+            kv = without_stamp(kv, &self.kv)  # each fragment repeats it
         elif not self.stamped:
             # Add a stamp with the time of arrival (invariant 2).
             kv_buf_clear(&self.kv)

@@ -6,6 +6,7 @@ exporter.pyx for the file's format.
 Records keep their revisions, versions and leases. Each key's index entry and each record's
 predecessor are derived from the order of the records. A record's *stamp*, which is its revision's
 time, author and message, is the one in its KeyValue, or else the one in the bucket of stamps.
+Its metadata is in a bucket too, or in the KeyValue if the record does not come from the file.
 
 Invariants:
 1. The same file yields the same store and the same state hash on every member.
@@ -17,13 +18,14 @@ Invariants:
 """
 
 from libc.stdint cimport INT64_MAX, UINT32_MAX, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memset
+from libc.string cimport memcmp, memset
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free, kv_put_bytes, kv_slice
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_bytes, read_int
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.bucket_keys cimport (
     ETCD_REVISION_BYTES,
+    NUMBER_NAME_BYTES,
     decode_number_name,
     decode_record_name,
     etcd_record_name,
@@ -55,6 +57,7 @@ from kvnode._core.mvcc.key_index cimport (
     index_write,
     size_code,
 )
+from kvnode._core.mvcc.key_metadata cimport NewMetadata, metadata_of_kv, write_metadata
 from kvnode._core.mvcc.lease_keys cimport (
     LEASE_KEY_BYTES,
     decode_lease_entry,
@@ -76,6 +79,7 @@ from kvnode._core.storage.store cimport (
     STATUS_RAISED,
     TREE_LEASES,
     TREE_LEASE_KEYS,
+    TREE_METADATA,
     TREE_REVS,
     TREE_SESSIONS,
     TREE_STAMPS,
@@ -86,7 +90,7 @@ from kvnode._core.storage.store cimport (
     store_put,
 )
 from kvnode._core.storage.store_txn cimport WriteTxn
-from kvnode._core.txn.state_hash cimport fold_crc
+from kvnode._core.txn.state_hash cimport EVENT_METADATA, fold_crc, fold_event_with_data
 from kvnode._core.txn.writer cimport KeyWriter, writer_free, writer_init
 
 from kvnode._core.lease.leases import count_attached
@@ -101,34 +105,39 @@ cdef enum:
 ctypedef Status (*AddEntry)(Importer, kv_slice, kv_slice) except STATUS_RAISED nogil
 
 
-cdef class StampBucket:
-    """Reads a file's stamps in step with its records. See exporter.pyx."""
+cdef class SideBucket:
+    """Reads a file's stamps or its metadata in step with its records. See exporter.pyx."""
 
     cdef BucketWalk walk
-    cdef kv_buf current  # an encoded Stamp
+    cdef size_t name_bytes  # of each entry; it is the start of a record's name
+    cdef kv_buf current  # the value of the last entry that `advance` has reached
     cdef kv_slice name, value  # of the next entry
     cdef bint more
 
-    def __cinit__(self, BoltReader file not None):
-        self.walk = file.walk(BUCKETS[TREE_STAMPS])
+    def __cinit__(self, BoltReader file not None, int tree, size_t name_bytes):
+        self.walk = file.walk(BUCKETS[tree])
+        self.name_bytes = name_bytes
         self.more = self.walk.next(&self.name, &self.value)
 
     def __dealloc__(self):
         kv_buf_free(&self.current)
 
-    cdef int advance(self, uint64_t revision) except -1 nogil:
-        """Makes `current` the stamp of a revision. Revisions must ascend."""
-        cdef uint64_t starts_at = 0
-        while self.more:
-            if not decode_number_name(self.name, &starts_at):
+    cdef bint advance(self, kv_slice record) except -1 nogil:
+        """Moves to the last entry up to a record's name, and returns whether it has that name.
+
+        The names must ascend.
+        """
+        cdef int order = -1
+        while self.more and order < 0:
+            if self.name.n != self.name_bytes:
                 self.walk.raise_corruption()
-            # An entry applies to all revisions up to the next entry.
-            if starts_at > revision:
-                break
-            kv_buf_clear(&self.current)  # it is a copy, because the walk may reuse its page
-            kv_put_bytes(&self.current, self.value.p, self.value.n)
-            check_memory(self.current.err)
-            self.more = self.walk.next(&self.name, &self.value)
+            order = memcmp(self.name.p, record.p, self.name_bytes)
+            if order <= 0:
+                kv_buf_clear(&self.current)  # it is a copy, because the walk may reuse its page
+                kv_put_bytes(&self.current, self.value.p, self.value.n)
+                check_memory(self.current.err)
+                self.more = self.walk.next(&self.name, &self.value)
+        return order == 0
 
 
 cdef class ChangeWalk:
@@ -204,7 +213,7 @@ cdef class Importer:
     cdef KeyWriter writer
     cdef KeyTable keys  # index entries that are not in the store yet
     cdef BucketWalk walk
-    cdef StampBucket stamps  # None without a file
+    cdef SideBucket stamps, metadata  # None without a file
     cdef uint64_t stamped_revision  # the revision that writer.stamp belongs to
     cdef ChangeWalk changes  # is read instead of `walk` if that is None
     cdef uint64_t revision  # the newest revision read, even if its records were skipped
@@ -227,9 +236,10 @@ cdef class Importer:
         Errors: CorruptionError, DiskError, OSError.
         """
         # A bucket that is exported, but not read below, would be lost in every restore.
-        assert set(BUCKETS) == {TREE_STAMPS, TREE_LEASES, TREE_REVS, TREE_SESSIONS}
+        assert set(BUCKETS) == {TREE_STAMPS, TREE_METADATA, TREE_LEASES, TREE_REVS, TREE_SESSIONS}
         self.upto = upto or UINT64_MAX
-        self.stamps = StampBucket(file)
+        self.stamps = SideBucket(file, TREE_STAMPS, NUMBER_NAME_BYTES)
+        self.metadata = SideBucket(file, TREE_METADATA, ETCD_REVISION_BYTES)
         self.add_bucket(file.walk(BUCKETS[TREE_LEASES]), Importer.add_lease)
         self.add_bucket(file.walk(BUCKETS[TREE_REVS], "restoring"), Importer.add_record)
         # The changes continue the file's records. Given None, `add_bucket` reads `self.changes`.
@@ -247,7 +257,7 @@ cdef class Importer:
         """Imports records without a file, and builds their indexes, for server/offline/salvage.
 
         `records` yields ((main, sub), whether it is a tombstone, the KeyValue message with its
-        stamp), in the order of revisions. The store must have its leases already.
+        stamp and metadata), in the order of revisions. The store must have its leases already.
         Blocking. Errors: CorruptionError, DiskError, OSError.
         """
         self.upto = UINT64_MAX
@@ -370,7 +380,9 @@ cdef class Importer:
         waiting[0] = new[0]
         return STATUS_OK
 
-    cdef Status add_stamp(self, uint64_t main, kv_slice kv) except STATUS_RAISED nogil:
+    cdef Status add_stamp(
+        self, uint64_t main, kv_slice name, kv_slice kv
+    ) except STATUS_RAISED nogil:
         """Sets writer.stamp for one more record. The first record of a revision decides it."""
         cdef KeyWriter *writer = &self.writer
         cdef StampMessage stamp
@@ -381,7 +393,7 @@ cdef class Importer:
             self.stamped_revision = main
             encoded = stamp_of_kv(kv)
             if encoded.n == 0 and self.stamps is not None:
-                self.stamps.advance(main)
+                self.stamps.advance(name)  # an entry applies to all revisions up to the next one
                 encoded = kv_slice(self.stamps.current.p, self.stamps.current.n)
             # etcd writes no stamps. An empty one is valid, and means an unknown time and author.
             if decode_stamp(encoded, &stamp) != CODE_OK:
@@ -402,6 +414,8 @@ cdef class Importer:
         cdef bint tombstone = is_tombstone_name(name)
         cdef KeyValue kv
         cdef IndexEntry new
+        cdef NewMetadata metadata
+        metadata.data = kv_slice(NULL, 0)
         if not decode_record_name(name, &main, &sub):
             return STATUS_CORRUPT
         if not 0 < main <= <uint64_t>INT64_MAX or sub > UINT32_MAX:
@@ -430,9 +444,15 @@ cdef class Importer:
             new.version = <uint64_t>kv.version
             new.lease = <uint64_t>kv.lease
             new.size_code = size_code(kv.value.n)
-        return self.add_stamp(main, value) or self.store_version(&kv, &new)
+            if self.walk is None:
+                metadata.data = metadata_of_kv(value)
+            elif self.metadata.advance(name):
+                metadata.data = kv_slice(self.metadata.current.p, self.metadata.current.n)
+        return self.add_stamp(main, name, value) or self.store_version(&kv, &new, &metadata)
 
-    cdef Status store_version(self, const KeyValue *kv, IndexEntry *new) except STATUS_RAISED nogil:
+    cdef Status store_version(
+        self, const KeyValue *kv, IndexEntry *new, NewMetadata *metadata
+    ) except STATUS_RAISED nogil:
         """Writes a record, and updates the index, the history, the lease's keys and the hash."""
         cdef KeyWriter *writer = &self.writer
         cdef IndexEntry old
@@ -441,7 +461,10 @@ cdef class Importer:
         if rc != STATUS_OK:
             return rc
         cdef RecordHead head = head_of_version(new, &old, &writer.stamp)
-        rc = append_record(writer.txn, &head, kv, writer.format, &crc)
+        if metadata.data.n:
+            rc = write_metadata(writer.txn, &head, metadata)
+            fold_event_with_data(&writer.hash, EVENT_METADATA, metadata.data)
+        rc = rc or append_record(writer.txn, &head, kv, writer.format, &crc)
         # Every 64th version of a key is indexed, so that a read of an old revision can jump to it.
         if rc == STATUS_OK and new.depth == 0:
             rc = hist_put(writer.txn, kv.key, new.mod_main, new.mod_sub)
@@ -518,7 +541,7 @@ cdef class Importer:
 
     cdef Status ensure_lease(self, int64_t id) except STATUS_RAISED:
         """Stores the lease if it is missing, or if the changes have granted its ID again."""
-        cdef Lease lease = Lease(ttl=MISSING_LEASE_SECONDS, remaining=0)
+        cdef Lease lease = Lease(ttl=MISSING_LEASE_SECONDS, remaining=0, granted_at=0)
         cdef Lease stored
         cdef Status rc = lease_get(self.writer.txn, id, &stored)
         # None means that no change names this lease, and 0 that its TTL is unknown.
@@ -537,7 +560,7 @@ cdef class Importer:
         cdef Lease lease
         cdef kv_slice owner = kv_slice(NULL, 0)
         cdef uint64_t id
-        lease.ttl = lease.remaining = 0
+        lease.ttl = lease.remaining = lease.granted_at = 0
         while next_field(&fields):
             read_int(&fields, FIELD_LEASE_TTL, &lease.ttl)
             read_int(&fields, FIELD_LEASE_REMAINING_TTL, &lease.remaining)

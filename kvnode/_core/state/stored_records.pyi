@@ -10,6 +10,7 @@ class StoredRecord(NamedTuple):
     previous: tuple[int, int] | None
     chunk_count: int
     has_lost_stamp: bool
+    has_lost_metadata: bool
 
 class IndexedKey(NamedTuple):
     position: tuple[int, int]

@@ -21,6 +21,7 @@ from kvnode._core.mvcc.key_index cimport (
     iter_init,
     iter_next,
 )
+from kvnode._core.mvcc.key_metadata cimport append_metadata
 from kvnode._core.mvcc.records cimport (
     REC_KEY_BYTES,
     REC_TOMBSTONE,
@@ -40,7 +41,8 @@ from kvnode._core.storage.store cimport STATUS_CORRUPT, STATUS_OK, Status
 from kvnode._core.storage.store_txn cimport ReadTxn
 
 StoredRecord = namedtuple(
-    "StoredRecord", "position is_tombstone message key previous chunk_count has_lost_stamp"
+    "StoredRecord",
+    "position is_tombstone message key previous chunk_count has_lost_stamp has_lost_metadata",
 )
 IndexedKey = namedtuple("IndexedKey", "position is_tombstone key create_revision version lease")
 
@@ -82,8 +84,8 @@ def is_lease(bytes key not None, bytes value not None):
 def maybe_record(ReadTxn txn not None, position):
     """Returns a StoredRecord, or None if it is missing or corrupt. Errors: DiskError.
 
-    Its `message` is the KeyValue with its stamp. `previous` is the position of the key's previous
-    record, or None.
+    Its `message` is the KeyValue with its stamp and metadata. `previous` is the position of the
+    key's previous record, or None.
     """
     cdef Record record
     cdef KeyValue kv
@@ -102,6 +104,7 @@ def maybe_record(ReadTxn txn not None, position):
         kv_buf_clear(&buf)
         # A lost stamp (time, author and message) does not make the key and the value unusable.
         has_lost_stamp = not is_intact(append_stamp(txn.txn, &record, &buf))
+        has_lost_metadata = not is_intact(append_metadata(txn.txn, &record, &buf))
         check_memory(buf.err)
         return StoredRecord(
             position,
@@ -111,6 +114,7 @@ def maybe_record(ReadTxn txn not None, position):
             (record.prev_main, record.prev_sub) if record.prev_main else None,
             chunk_count,
             has_lost_stamp,
+            has_lost_metadata,
         )
     finally:
         kv_buf_free(&buf)

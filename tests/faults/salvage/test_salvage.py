@@ -33,7 +33,7 @@ from kvnode.storage.wal.state import LogState
 from tests.cluster.versions.upgrades import kvnode
 from tests.faults.salvage.pages import page_of, used_spans
 from tests.faults.salvage.sample import CLUSTER, Contents, Sample
-from tests.oracle.requests import Compact, Delete, Put
+from tests.oracle.requests import Compact, Delete, Publish, Put
 from tests.support.clients.commands import KVNODE
 from tests.support.faults.flipped_bits import PAGE_BYTES, flip
 
@@ -133,6 +133,20 @@ def test_a_key_that_lost_its_value_is_named(sample: Sample, intact: Contents) ->
     found, said = salvage(sample, EXIT_DATA_LOST)
     assert found.values() == intact.values() | {b"b": b"older"}
     assert re.findall(r"the key (\S+) is missing or has an older value", said) == ["b"]
+
+
+@pytest.mark.parametrize("corrupt", ["keys", "metadata", "revs"])
+def test_metadata_is_kept_or_its_loss_is_reported(tmp_path: Path, corrupt: str) -> None:
+    with closing(Sample(tmp_path / "typed")) as sample:
+        sample.write(Publish((Put(b"a", metadata=b"A"), Put(b"mark", metadata=b"mark"))))
+        sample.flush()
+        sample.write(Put(b"a", b"in the WAL"), Put(b"mark", b"in the WAL"))
+    flip(sample.database, sample.find(corrupt, b"mark"), 0)
+    is_lost = corrupt != "keys"
+    found, said = salvage(sample, EXIT_DATA_LOST if is_lost else 0)
+    assert ("lost their metadata" in said) == is_lost
+    kept = [b"A", b"A"] if is_lost else [b"A", b"mark", b"A", b"mark"]
+    assert list(found.buckets[b"kvnode_metadata"].values()) == kept
 
 
 def test_without_the_index_any_key_may_be_undeleted(sample: Sample) -> None:

@@ -52,7 +52,7 @@ def test_random_states_survive_export_and_import(tmp_path: Path, seed: int) -> N
     for name in "ab":
         (tmp_path / name).mkdir()
         stores.append(LmdbStore(tmp_path / name, 1 << 28))
-    pair, maker = Pair(stores[0], format=2 + seed % 2), LogMaker(seed)
+    pair, maker = Pair(stores[0], format=4 - seed % 3), LogMaker(seed)
     pair.apply([maker.opening()])
     for _ in range(60):
         pair.apply([maker.entry() for _ in range(4)])
@@ -72,6 +72,8 @@ def test_random_states_survive_export_and_import(tmp_path: Path, seed: int) -> N
         state["meta"].pop(b"eras")  # type: ignore[attr-defined]
         state["meta"].pop(b"stored", None)  # type: ignore[attr-defined]
         state["meta"].setdefault(b"alarms", b"")  # type: ignore[attr-defined]
+        # A restore forgets at which index a lease was granted.
+        state["leases"] = {id: value[4:24] for id, value in state["leases"].items()}
     assert found == expected
     assert not any(findings for findings, _ in scrub.scan(stores[1], scrub.ScanTotals()))
     for store in stores:

@@ -35,7 +35,7 @@ from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
 from kvnode.base.errors import CorruptionError
 from kvnode.base.files.folders import scratch
 from kvnode.base.text.key_names import name_of
-from kvnode.base.trees import TREE_KEYS, TREE_REVS, TREE_STAMPS, TREE_TAILS
+from kvnode.base.trees import TREE_KEYS, TREE_METADATA, TREE_REVS, TREE_STAMPS, TREE_TAILS
 from kvnode.proto.kv_pb2 import KeyValue
 from kvnode.server.offline.salvage.report import SalvageReport
 from kvnode.server.offline.salvage.trees import TreeCopy
@@ -58,6 +58,7 @@ class SalvagedRecords:
         """The keys whose latest record is lost, in the order of revisions."""
         self.knows_all_losses = True
         self.has_lost_stamps = False
+        self.has_lost_metadata = False
         self.newest = 0
         """The revision of the last intact record."""
         self.complete_from = 0
@@ -69,6 +70,7 @@ class SalvagedRecords:
                 "corrupt. Nothing can be salvaged: restore a backup"
             )
         TreeCopy(path, TREE_STAMPS, staging)
+        TreeCopy(path, TREE_METADATA, staging)
         self.is_intact = records.is_intact and self._is_complete(revision)
         if not self.is_intact:
             self._find_losses(path, records)
@@ -103,6 +105,9 @@ class SalvagedRecords:
                 records.copy(start)
         with self.staging.begin_read() as txn:
             lost, is_complete = keys_without_record(txn)
+            # A put in the WAL may replace a lost value, but would have kept its metadata.
+            keys = (encode_record_key(entry.position) for entry in lost)
+            self.has_lost_metadata = any(txn.get(TREE_METADATA, key) for key in keys)
         self.lost = sorted(lost)
         self.knows_all_losses = is_complete and all(index.is_intact for index in indexes)
 
@@ -143,12 +148,18 @@ class SalvagedRecords:
                     self.complete_from = max(self.complete_from, main)
             self.newest = main
             self.has_lost_stamps |= record.has_lost_stamp
+            self.has_lost_metadata |= record.has_lost_metadata
             yield record.position, record.is_tombstone, record.message
 
     def finish(self, txn: WriteTxn, report: SalvageReport) -> None:
         """After the WAL was applied, reports the losses, and compacts the incomplete history."""
         if self.has_lost_stamps:
             report.notes.append("some revisions have lost their time, author and message")
+        if self.has_lost_metadata:
+            report.losses.append(
+                "some keys have lost their metadata, such as the types of imported values: import "
+                "their files again"
+            )
         if self.is_intact:
             return
         if not self.knows_all_losses:

@@ -47,7 +47,9 @@ from kvnode.server.offline.salvage.trees import TreeCopy
 from kvnode.storage.auth_check import ROOT
 
 # Neither a snapshot nor the result of a WAL entry depends on these.
-UNNEEDED_META = frozenset({b"backup", b"cluster", b"downgrade", b"eras", b"hash", b"unchecked"})
+UNNEEDED_META = frozenset(
+    {b"backup", b"backups", b"cluster", b"downgrade", b"eras", b"hash", b"unchecked"}
+)
 UNNEEDED_AUTH = (NUMBER, TOKEN, OLDEST)
 
 
