@@ -51,6 +51,7 @@ from kvnode.backup.files.changes import list_files, list_runs, list_timelines
 from kvnode.backup.files.merged_files import HOUR_MS, merge, remove_merged
 from kvnode.backup.files.records import Retirement, SyncPoint, write_record
 from kvnode.backup.fingerprints import Fingerprints, HistoryMatch, NoEvidenceError, compare_history
+from kvnode.backup.registration import foreign_backups, register
 from kvnode.backup.restore.lineages import Lineages
 from kvnode.backup.restore.recovery_windows import snapshots_of
 from kvnode.backup.retention import expire
@@ -90,6 +91,8 @@ class _LineageSummary(NamedTuple):
     """Its highest revision."""
     ends: Sequence[SyncPoint] = ()
     """The last revision of each of its writers."""
+    registered: Sequence[str] = ()
+    """The backups that its cluster remembers."""
     later_timelines: Sequence[str] = ()
     retirements: Sequence[Retirement] = ()
 
@@ -103,7 +106,13 @@ def _summarize(archive: Archive, timeline_name: str) -> _LineageSummary:
             later = names[names.index(timeline_name) + 1 :]
             ends = lineages.ends_of(lineage)
             return _LineageSummary(
-                timeline_name, unretired, lineage.last, ends, later, lineage.retirements
+                timeline_name,
+                unretired,
+                lineage.last,
+                ends,
+                lineages.registered_in(lineage),
+                later,
+                lineage.retirements,
             )
     return _LineageSummary(timeline_name, unretired)
 
@@ -214,9 +223,11 @@ class Archiver:
     async def _follow(self, client: WatchClient, attempt: int, failures: int) -> None:
         """Runs one capture. Errors: the client's, the storage's."""
 
-        def compare(sync_points: Sequence[SyncPoint], has_stamps: bool) -> HistoryMatch:
+        def compare(
+            sync_points: Sequence[SyncPoint], has_stamps: bool, registered: Sequence[str]
+        ) -> HistoryMatch:
             with self._connect(attempt) as reader:
-                return compare_history(reader, sync_points, has_stamps)
+                return compare_history(reader, sync_points, has_stamps, registered)
 
         now = await client.probe()
         choice = await self._chooser.choose(client.store_identity, compare)
@@ -278,6 +289,8 @@ class Archiver:
                     for checks in count():
                         started = time.monotonic()
                         await self._check(checks)
+                        if checks % LISTING_EVERY == 0:
+                            await self._compare_backups(client)
                         await self._maybe_take_snapshot(client)
                         failures = 0
                         # Each change of users needs a snapshot. Pausing for as long as this one
@@ -346,6 +359,13 @@ class Archiver:
             ends += [file.end for file in files]
         current.on_archive_listed(max([summary.last, *(end.revision for end in ends)]), ends)
         self._compared_revision = reached
+
+    async def _compare_backups(self, client: Client) -> None:
+        """Ends the capture if a copy of the cluster has added a backup to the lineage."""
+        current, summary = self._capture, self._summary
+        if current and current.tail.timeline == summary.timeline:
+            for name in await in_thread(partial(foreign_backups, client, summary.registered)):
+                current.on_foreign_backup(name)
 
     async def _check_for_losses(self, names: set[str]) -> None:
         """Notices if files that the newest state needs are gone. `names` has the manifests."""
@@ -443,6 +463,7 @@ class Archiver:
                 time_ms=probe.time_ms,
                 latest_ms=clocks.later_ms,
             )
+            await in_thread(partial(register, client, self._archive, snapshot.name))
             await in_thread(partial(write_record, self._archive.storage, sync_point))
             return await in_thread(partial(self._archive.add, file, snapshot))
 

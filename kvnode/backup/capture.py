@@ -150,6 +150,7 @@ class ChangeCapture:
         self.continues = False  # the cluster has the tail's last revision, so writing may begin
         self._archived_revision = tail.last  # this archiver or another has stored it
         self._listed: list[SyncPoint] = []  # revisions of the lineage that are still to be compared
+        self._foreign_backup = ""  # of the lineage, which the cluster has not taken
         self._compared: set[str] = set()  # the labels of the files at the timeline's end
         self._confirms_after = math.inf  # see `store_probe_after`
         self._client = client
@@ -177,6 +178,10 @@ class ChangeCapture:
         """Notes how far the lineage reaches, and how some files end. The cluster must have both."""
         self._archived_revision = max(self._archived_revision, last_revision)
         self._listed = ends
+
+    def on_foreign_backup(self, name: str) -> None:
+        """Notes that another cluster has added a backup to the lineage. That ends the capture."""
+        self._foreign_backup = name
 
     def store_probe_after(self, moment: float) -> None:
         """Makes the next probe write a file, even if the cluster is idle, and list again after it.
@@ -290,6 +295,8 @@ class ChangeCapture:
                 raise StoreReplacedError(
                     f"it is at revision {probe.revision}, but the archive has reached {known}"
                 )
+            if self._foreign_backup:
+                raise StoreReplacedError(f"it has not taken the backup {self._foreign_backup}")
             self._compare_listed()
             self._probes.append(probe)
             # With a full buffer, `_read` waits for the storage, so silence is not the watch's

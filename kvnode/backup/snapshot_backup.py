@@ -21,6 +21,7 @@ from kvnode.backup.files.archive import Archive, Backup, new_backup_name
 from kvnode.backup.files.changes import ChangeFile, mark_path
 from kvnode.backup.files.records import Origin, SyncPoint, write_record
 from kvnode.backup.fingerprints import Fingerprints, compare_history, read_fingerprints
+from kvnode.backup.registration import register
 from kvnode.backup.restore.lineages import Lineages, store_id_of
 from kvnode.backup.timeline_choice import choose_lineage
 from kvnode.base.auth_epoch import epoch_of
@@ -79,6 +80,7 @@ def take(client: Client, archive: Archive, progress: Progress = no_progress) -> 
             # lineage.
             archive.storage.write(mark_path(sync_point._replace(name=tail.timeline)), b"")
             lineage, _ = _find_lineage(client, archive, store)
+        register(client, archive, backup.name)
         write_record(archive.storage, Origin(lineage, backup.name, store))
         write_record(archive.storage, sync_point)
         return archive.add(file, backup, progress)

@@ -54,6 +54,9 @@ FORMAT_METADATA = 4
 FORMAT_GRANT_INDEX = 4
 """From this format on, a lease remembers the Raft log index of its grant (_core/lease/leases)."""
 
+FORMAT_BACKUP_NAMES = 4
+"""From this format on, a store remembers the names of its backups (_core/state/backup_names)."""
+
 
 def require_readable(what: str, format: int) -> None:
     """Raises NewerFormatError if this kvnode can't read `what`, which has this format."""

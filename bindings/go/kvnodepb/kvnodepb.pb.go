@@ -704,7 +704,9 @@ type RevisionAtRequest struct {
 	// Unix time.
 	TimeMs int64 `protobuf:"varint,1,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// Ignore time_ms, and return the newest revision, the member's time and the store ID.
-	Now           bool `protobuf:"varint,2,opt,name=now,proto3" json:"now,omitempty"`
+	Now bool `protobuf:"varint,2,opt,name=now,proto3" json:"now,omitempty"`
+	// With now: also return the names of the last backups.
+	Backups       bool `protobuf:"varint,3,opt,name=backups,proto3" json:"backups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -753,6 +755,13 @@ func (x *RevisionAtRequest) GetNow() bool {
 	return false
 }
 
+func (x *RevisionAtRequest) GetBackups() bool {
+	if x != nil {
+		return x.Backups
+	}
+	return false
+}
+
 type RevisionAtResponse struct {
 	state    protoimpl.MessageState       `protogen:"open.v1"`
 	Header   *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -763,8 +772,10 @@ type RevisionAtResponse struct {
 	StoreId uint64 `protobuf:"varint,4,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
 	// The ID was made when an upgrade was finished, so the store had been serving without one.
 	StoreIdFromUpgrade bool `protobuf:"varint,5,opt,name=store_id_from_upgrade,json=storeIdFromUpgrade,proto3" json:"store_id_from_upgrade,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// The last 256 names of RecordBackupRequest, oldest first.
+	Backups       [][]byte `protobuf:"bytes,6,rep,name=backups,proto3" json:"backups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RevisionAtResponse) Reset() {
@@ -830,6 +841,13 @@ func (x *RevisionAtResponse) GetStoreIdFromUpgrade() bool {
 		return x.StoreIdFromUpgrade
 	}
 	return false
+}
+
+func (x *RevisionAtResponse) GetBackups() [][]byte {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
 }
 
 // etcdserverpb.Member plus the member's native addresses, which etcd clients skip as unknown.
@@ -973,7 +991,10 @@ func (x *MemberListResponse) GetMembers() []*Member {
 type RecordBackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The snapshot's age. This is not a timestamp, because client and member clocks may differ.
-	AgeSeconds    uint64 `protobuf:"varint,1,opt,name=age_seconds,json=ageSeconds,proto3" json:"age_seconds,omitempty"`
+	AgeSeconds uint64 `protobuf:"varint,1,opt,name=age_seconds,json=ageSeconds,proto3" json:"age_seconds,omitempty"`
+	// From format 4 on: records no age, but that a backup of this name is about to be stored. A copy
+	// of the cluster that was made earlier lacks the name. At most 64 bytes, without a line feed.
+	Name          []byte `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1013,6 +1034,13 @@ func (x *RecordBackupRequest) GetAgeSeconds() uint64 {
 		return x.AgeSeconds
 	}
 	return 0
+}
+
+func (x *RecordBackupRequest) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
 }
 
 type RecordBackupResponse struct {
@@ -2589,16 +2617,18 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\tallow_new\x18\x04 \x01(\bR\ballowNew\"\"\n" +
 	"\n" +
 	"KeyPattern\x12\x14\n" +
-	"\x05parts\x18\x01 \x03(\fR\x05parts\">\n" +
+	"\x05parts\x18\x01 \x03(\fR\x05parts\"X\n" +
 	"\x11RevisionAtRequest\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x10\n" +
-	"\x03now\x18\x02 \x01(\bR\x03now\"\xcb\x01\n" +
+	"\x03now\x18\x02 \x01(\bR\x03now\x12\x18\n" +
+	"\abackups\x18\x03 \x01(\bR\abackups\"\xe5\x01\n" +
 	"\x12RevisionAtResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x15\n" +
 	"\x06now_ms\x18\x03 \x01(\x03R\x05nowMs\x12\x19\n" +
 	"\bstore_id\x18\x04 \x01(\x04R\astoreId\x121\n" +
-	"\x15store_id_from_upgrade\x18\x05 \x01(\bR\x12storeIdFromUpgrade\"\xa1\x01\n" +
+	"\x15store_id_from_upgrade\x18\x05 \x01(\bR\x12storeIdFromUpgrade\x12\x18\n" +
+	"\abackups\x18\x06 \x03(\fR\abackups\"\xa1\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02ID\x18\x01 \x01(\x04R\x02ID\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -2610,10 +2640,11 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\azmqURLs\x18\xe8\a \x03(\tR\azmqURLs\"v\n" +
 	"\x12MemberListResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12*\n" +
-	"\amembers\x18\x02 \x03(\v2\x10.kvnodepb.MemberR\amembers\"6\n" +
+	"\amembers\x18\x02 \x03(\v2\x10.kvnodepb.MemberR\amembers\"J\n" +
 	"\x13RecordBackupRequest\x12\x1f\n" +
 	"\vage_seconds\x18\x01 \x01(\x04R\n" +
-	"ageSeconds\"L\n" +
+	"ageSeconds\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\fR\x04name\"L\n" +
 	"\x14RecordBackupResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\":\n" +
 	"\x14UpgradeStatusRequest\x12\"\n" +

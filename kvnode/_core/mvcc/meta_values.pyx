@@ -15,6 +15,7 @@ Numbers are little-endian u64:
     "cluster"  cluster id
     "eras"     the times of the revisions (mvcc/revision_times); missing before the first one
     "backup"   the Unix time of the last backup in ms; missing before the first one
+    "backups"  the names of the last backups (state/backup_names); missing before the first one
     "downgrade"  the etcd version that a downgrade has set, such as "3.6.0"; else empty or missing
     "unchecked"  the key from which this member's key index may lack checksums; empty if it has them
                all, and missing before data format 4 (state/index_checksums)

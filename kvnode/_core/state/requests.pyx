@@ -74,6 +74,7 @@ from kvnode._core.codec.field_numbers cimport (
     FIELD_END_SESSIONS_ALL,
     FIELD_END_SESSIONS_USER,
     FIELD_RECORD_BACKUP_AGE_SECONDS,
+    FIELD_RECORD_BACKUP_NAME,
 )
 from kvnode._core.codec.kv_messages cimport (
     AlarmReq,
@@ -130,6 +131,7 @@ from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.stamps cimport replace_new_author
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.kind_properties cimport changes_auth, retires_users
+from kvnode._core.state.backup_names cimport add_backup_name
 from kvnode._core.state.outcomes cimport put_response
 from kvnode._core.state.sessions cimport (
     session_close,
@@ -165,7 +167,12 @@ from kvnode._core.txn.writer cimport (
     writer_set_compacted,
 )
 
-from kvnode.base.versions import FORMAT_GRANT_INDEX, FORMAT_LEASE_OWNERS, FORMAT_METADATA
+from kvnode.base.versions import (
+    FORMAT_BACKUP_NAMES,
+    FORMAT_GRANT_INDEX,
+    FORMAT_LEASE_OWNERS,
+    FORMAT_METADATA,
+)
 
 cdef enum:
     # AlarmRequest.action
@@ -180,6 +187,7 @@ cdef enum:
 # Each gateway enforces its own --max-txn-ops. In the Raft log, only the budget limits a
 # transaction.
 cdef int64_t TXN_OPS_UNBOUNDED = <int64_t>1 << 40
+cdef uint8_t format_backup_names = FORMAT_BACKUP_NAMES
 cdef uint8_t format_grant_index = FORMAT_GRANT_INDEX
 cdef uint8_t format_lease_owners = FORMAT_LEASE_OWNERS
 cdef uint8_t format_metadata = FORMAT_METADATA
@@ -629,14 +637,21 @@ cdef Code do_downgrade(RequestExecutor *executor, kv_slice body) except CODE_RAI
 
 
 cdef Code do_record_backup(RequestExecutor *executor, kv_slice body) except CODE_RAISED nogil:
-    """Stores when a backup was taken: the leader's time, less the age in the request."""
+    """Stores when a backup was taken: the leader's time, less the age in the request.
+
+    A request with a name comes before its backup is stored, so it stores only that name.
+    """
     cdef Fields fields = fields_of(body.p, body.n)
     cdef uint64_t age_seconds = 0
     cdef uint64_t taken_ms = 0
+    cdef kv_slice name = kv_slice(NULL, 0)
     while next_field(&fields):
         read_int(&fields, FIELD_RECORD_BACKUP_AGE_SECONDS, <int64_t *>&age_seconds)
+        read_bytes(&fields, FIELD_RECORD_BACKUP_NAME, &name)
     if decode_status(&fields):
         return CODE_MALFORMED
+    if name.n and executor.format >= format_backup_names:
+        return add_backup_name(&executor.writer, name)
     if age_seconds <= executor.clock_ms // 1000:
         taken_ms = executor.clock_ms - age_seconds * 1000
     must(write_number(executor.writer.txn, "backup", taken_ms))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from google.protobuf.message import Message
 
+from kvnode._core.state.backup_names import backup_names
 from kvnode.api.calls import Reply
 from kvnode.api.errors import refusal
 from kvnode.api.node import NodeInterface
@@ -20,7 +21,10 @@ def revision_at(node: NodeInterface, request: kvnodepb.RevisionAtRequest, reply:
     def report(body: bytes) -> Message:
         response = rpcpb.RangeResponse.FromString(body)
         if request.now:
-            return _report_now(node, response.header, now_ms)
+            identity = _report_now(node, response.header, now_ms)
+            if request.backups:
+                identity.backups.extend(_backup_names(node))
+            return identity
         return kvnodepb.RevisionAtResponse(header=response.header, revision=response.revision)
 
     read = rpcpb.RangeRequest(key=b"\0", count_only=True)
@@ -29,7 +33,16 @@ def revision_at(node: NodeInterface, request: kvnodepb.RevisionAtRequest, reply:
     node.read(read.SerializeToString(), reply.then(report))
 
 
-def _report_now(node: NodeInterface, header: rpcpb.ResponseHeader, now_ms: int) -> Message:
+def _backup_names(node: NodeInterface) -> list[bytes]:
+    reader = node.snapshot()
+    if isinstance(reader, Code):
+        raise refusal(reader)
+    return backup_names(reader)
+
+
+def _report_now(
+    node: NodeInterface, header: rpcpb.ResponseHeader, now_ms: int
+) -> kvnodepb.RevisionAtResponse:
     """Describe the store after a linearizable read, so that a recovery has been applied."""
     table = node.member_table()
     # An ID of 0 means a store of format 2, which has none. A backup would then file this store

@@ -8,6 +8,7 @@ A *record* is a file without contents, beside the manifests. So one listing show
     LINEAGE.has.NAME.STORE               the timeline or snapshot backup NAME is from this store ID
     LINEAGE.retired.REVISION.NUMBER      it was retired at this revision and this backup's number
     BACKUP.tie.REVISION.FINGERPRINT      the snapshot's cluster had this revision
+    BACKUP.registered                    the snapshot's cluster remembers this name (registration)
     TIMELINE.outage.START.END            etcd changed between these times, and no archiver saw when
 
 Invariant: a record is written before the files that it describes, and listed after them. So a
@@ -29,6 +30,7 @@ _NAME = "[-0-9a-fTZ]+"
 _ORIGIN = re.compile(rf"({_LINEAGE})\.has\.({_NAME})\.({_ID})")
 _RETIREMENT = re.compile(rf"({_LINEAGE})\.retired\.({_NUMBER})\.({_NUMBER})")
 _SYNC_POINT = re.compile(rf"({_NAME})\.tie\.({_NUMBER})\.([0-9a-f]{{8}})")
+_REGISTRATION = re.compile(rf"({_NAME})\.registered")
 _OUTAGE = re.compile(rf"({_NAME})\.outage\.({_NUMBER})\.({_NUMBER})")
 
 
@@ -94,19 +96,32 @@ class Outage(NamedTuple):
         return f"{self.timeline}.outage.{self.start_ms}.{self.end_ms}"
 
 
+class Registration(NamedTuple):
+    """The cluster of the backup `name` remembers that name. See backup/registration."""
+
+    name: str
+
+    @property
+    def path(self) -> str:
+        return f"{self.name}.registered"
+
+
 class Records(NamedTuple):
     origins: list[Origin]
     retirements: list[Retirement]
     sync_points: list[SyncPoint]
     outages: list[Outage]
+    registrations: list[Registration]
 
 
-def write_record(storage: Storage, record: Origin | Retirement | SyncPoint | Outage) -> None:
+def write_record(
+    storage: Storage, record: Origin | Retirement | SyncPoint | Outage | Registration
+) -> None:
     storage.write(record.path, b"")
 
 
 def list_records(storage: Storage) -> Records:
-    records = Records([], [], [], [])
+    records = Records([], [], [], [], [])
     for name in sorted(storage.listing().files):
         if match := _ORIGIN.fullmatch(name):
             records.origins.append(Origin(*match.groups()))
@@ -116,12 +131,18 @@ def list_records(storage: Storage) -> Records:
             records.sync_points.append(SyncPoint(match[1], int(match[2]), int(match[3], 16)))
         elif match := _OUTAGE.fullmatch(name):
             records.outages.append(Outage(match[1], int(match[2]), int(match[3])))
+        elif match := _REGISTRATION.fullmatch(name):
+            records.registrations.append(Registration(match[1]))
     return records
 
 
 def remove_records(storage: Storage, backup: str) -> None:
     """Removes the records of a backup. A timeline's stay, so that its name is not used again."""
     stored = list_records(storage)
-    records: list[Origin | SyncPoint] = [*stored.origins, *stored.sync_points]
+    records: list[Origin | SyncPoint | Registration] = [
+        *stored.origins,
+        *stored.sync_points,
+        *stored.registrations,
+    ]
     if paths := [record.path for record in records if record.name == backup]:
         storage.remove(paths)

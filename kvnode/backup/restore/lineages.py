@@ -160,7 +160,7 @@ class Lineages:
 
         It takes the oldest first, because `_infer` compares a part with those before it.
         """
-        origins, retirements, sync_points, _ = self.records
+        origins, retirements, sync_points, *_ = self.records
         names = {origin.lineage for origin in origins}
         names |= {retirement.lineage for retirement in retirements}
         for name in sorted(names, key=lambda name: (number_of(name[1:]), name)):
@@ -253,6 +253,11 @@ class Lineages:
         if (timeline := lineage.newest_timeline) and timeline.tail:
             ends += [file.end for file in (*timeline.last_overlap, timeline.tail)]
         return ends
+
+    def registered_in(self, lineage: Lineage) -> list[str]:
+        """Returns the names of the backups that a cluster must remember to continue a lineage."""
+        registered = {registration.name for registration in self.records.registrations}
+        return [backup.name for backup in lineage.backups if backup.name in registered]
 
     def unexpired(self) -> list[Lineage]:
         """Returns `stored` without the timelines and the snapshots that have expired.

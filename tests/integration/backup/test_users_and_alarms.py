@@ -35,7 +35,8 @@ def verify(archive: Archive, url: str) -> int:
 def test_the_restore_test_finds_the_user_of_a_copy(
     archive: Archive, tmp_path: Path, capfd: pytest.CaptureFixture[str], has_equal_epoch: bool
 ) -> None:
-    node = Node(tmp_path / "data")
+    """In format 4, the copy would get a lineage of its own."""
+    node = Node(tmp_path / "data", env={"KVNODE_TEST_FORMAT": "3"})
     url = f"http://{node.address}"
     with node, Client(url, 60) as client:
         client.put("key", "value")
@@ -54,6 +55,32 @@ def test_the_restore_test_finds_the_user_of_a_copy(
         client.role_delete("any")
         assert verify(archive, url) == 0
         assert "not compared" not in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("flags", [[], ["--follow"]])
+def test_a_restore_asks_after_a_copy_has_added_a_user(
+    archive: Archive, tmp_path: Path, capfd: pytest.CaptureFixture[str], flags: list[str]
+) -> None:
+    def back_up(name: str, user: str) -> None:
+        count = len(archive.backups())
+        with Node(tmp_path / name) as node, Client(node.endpoint, 60) as client:
+            client.user_add(user)
+            if not flags:
+                assert run(["backup", location, f"--endpoints={node.endpoint}"]) == 0
+                return
+            with Following(archive, f"http://{node.address}"):
+                wait_until(lambda: len(archive.backups()) > count)
+
+    location = f"--archive={archive.storage.location}"
+    with Node(tmp_path / "original") as node, Client(node.endpoint, 60) as client:
+        client.put("key", "value")
+    back_up("original", "ann")
+    shutil.copytree(tmp_path / "original", tmp_path / "copy")
+    back_up("original", "bob")
+    assert run(["backup", "restore", location, f"--data-dir={tmp_path / 'first'}"]) == 0
+    back_up("copy", "intruder")
+    assert run(["backup", "restore", location, f"--data-dir={tmp_path / 'second'}"]) != 0
+    assert "several lineages" in capfd.readouterr().err
 
 
 def test_the_restore_test_waits_for_the_snapshot_of_a_new_user(

@@ -21,10 +21,12 @@ from kvnode.backup import archiver, capture, clocks, snapshot_backup
 from kvnode.backup.files.archive import Archive, Backup
 from kvnode.backup.files.encryption import AgeKeys
 from kvnode.backup.restore import restore_point
+from kvnode.base.codes import Kind
 from kvnode.base.errors import CompactedError
+from kvnode.base.wire import protos
 from kvnode.client.concurrency.threads import job_starter
 from kvnode.client.results import Event, WatchResult
-from kvnode.proto import kv_pb2, rpc_pb2
+from kvnode.proto import kv_pb2, kvnodepb_pb2, rpc_pb2
 from tests.support.files.handmade_archives import MemoryStorage
 
 DAY = 86_400
@@ -58,6 +60,8 @@ class Cluster:
     compacted: int = 1
     users: int = 0
     restarts: int = 0
+    format: int = 3
+    backups: tuple[bytes, ...] = ()
     state: bytes = b""
     events: dict[int, list[kv_pb2.Event]] = field(default_factory=dict)
 
@@ -164,6 +168,15 @@ class Connection:
     def store_identity(self) -> Any:
         now_ms = self.simulation.node_ms if self.cluster.has_stamps else 0
         return SimpleNamespace(**vars(self.cluster), now_ms=now_ms)
+
+    def call(self, kind: Kind, body: bytes, **_: bool) -> bytes:
+        cluster = self.cluster
+        if kind == Kind.RECORD_BACKUP:
+            name = kvnodepb_pb2.RecordBackupRequest.FromString(body).name
+            cluster.backups = (*cluster.backups, name)[-256:]
+        if kind == Kind.UPGRADE_STATUS:
+            return protos.UpgradeStatusResponse.encode(format_in_force=cluster.format)
+        return protos.RevisionAtResponse.encode(backups=list(cluster.backups))
 
     def auth_status(self) -> Any:
         return SimpleNamespace(auth_revision=self.cluster.users, enabled=False)

@@ -47,7 +47,7 @@ from tests.unit.backup.simulated_clusters import (
 )
 
 KEEP = 3 * DAY
-KINDS = "format 3", "format 3, encrypted", "format 2", "etcd"
+KINDS = "format 4", "format 3", "format 3, encrypted", "format 2", "etcd"
 
 
 class Owed(NamedTuple):
@@ -65,7 +65,8 @@ class World:
         self.writer = Archive(self.storage, ClearKeys(False) if "encrypted" in kind else None)
         self.reader = Archive(self.storage, ClearKeys(True))
         self.first = Cluster(0xC, self.new_id(), has_stamps=kind != "etcd")
-        self.clusters = [self.first]
+        self.clusters: list[Cluster] = []
+        self.add(self.first)
         self.running: list[Running] = []
         self.states = {b""}
         self.given_up: set[bytes] = set()
@@ -78,9 +79,10 @@ class World:
         self.time.loop.close()
 
     def new_id(self) -> int:
-        return self.rng.getrandbits(32) if "3" in self.kind else 0
+        return self.rng.getrandbits(32) if self.kind not in ("format 2", "etcd") else 0
 
     def add(self, cluster: Cluster) -> Cluster:
+        cluster.format = 4 if "4" in self.kind else 3
         self.clusters.append(cluster)
         return cluster
 
@@ -577,3 +579,61 @@ def test_an_idle_archiver_makes_few_requests(minutes: int, monkeypatch: pytest.M
         world.change(world.first)
         world.time.run(3)
         assert world.restored() == world.first.state
+
+
+@pytest.mark.parametrize("follows", [False, True])
+@pytest.mark.parametrize("has_compacted", [False, True])
+def test_a_copy_that_takes_turns_with_its_original_gets_its_own_lineage(
+    monkeypatch: pytest.MonkeyPatch, follows: bool, has_compacted: bool
+) -> None:
+    """Without a compaction, they differ only in their users."""
+
+    def take_turn(cluster: Cluster, count: int) -> None:
+        if has_compacted:
+            world.change(cluster, count)
+            world.compact(cluster)
+        cluster.users += count
+        if follows:
+            world.start(cluster)
+            world.time.run(10)
+            world.stop(cluster)
+        else:
+            world.back_up(cluster)
+
+    with closing(World(monkeypatch, "format 4")) as world:
+        world.change(world.first)
+        take_turn(world.first, 1)
+        copy = world.copy(world.first)
+        take_turn(world.first, 2)
+        assert world.restored() == world.first.state
+        take_turn(copy, 5)
+        take_turn(world.first, 9)
+        take_turn(copy, 9)
+        assert newest_states(world) == [world.first.state, copy.state]
+        assert world.restored() is None
+
+
+def test_a_running_archiver_leaves_a_lineage_with_the_backup_of_a_copy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with closing(World(monkeypatch, "format 4")) as world:
+        world.change(world.start(world.first))
+        world.time.run(10)
+        copy = world.copy(world.first)
+        world.change_users(copy)
+        world.back_up(copy)
+        world.time.run(70)
+        assert lineages_metric(world) == 2 and world.restored() is None
+
+
+@pytest.mark.parametrize("others", [1, 256])
+def test_backups_that_are_in_no_archive_do_not_end_the_lineage(
+    monkeypatch: pytest.MonkeyPatch, others: int
+) -> None:
+    """They were interrupted, or are in another archive. 256 push out the name of the first."""
+    with closing(World(monkeypatch, "format 4")) as world:
+        world.back_up(world.first)
+        names = [*world.first.backups, *(b"2028-%d" % number for number in range(others))]
+        world.first.backups = tuple(names[-256:])
+        world.back_up(world.first)
+        assert len(Lineages(world.reader).stored) == 1

@@ -27,13 +27,17 @@ def backup(age_seconds: int) -> Request:
     return Kind.RECORD_BACKUP, RecordBackupRequest(age_seconds=age_seconds).SerializeToString()
 
 
-def stored_after(*requests: Request, code: Code = Code.OK) -> dict[bytes, bytes]:
+def named(name: bytes) -> Request:
+    return Kind.RECORD_BACKUP, RecordBackupRequest(name=name).SerializeToString()
+
+
+def stored_after(*requests: Request, code: Code = Code.OK, format: int = 2) -> dict[bytes, bytes]:
     """Applies the requests to an empty store, and returns TREE_META."""
     store = MemStore()
     machine = Machine(store, 1, 1)
     for index, (kind, body) in enumerate(requests, 1):
         group = Group([Mock(kind=kind, encode=Mock(return_value=body))], time_ms=NOW_MS)
-        ((_, results),) = machine.apply(encode_entry(index, 1, [group]))
+        ((_, results),) = machine.apply(encode_entry(index, 1, [group], format))
         assert decode_results(results)[0].results[0][0] == code
     assert machine.revision == 1
     with store.begin_read() as txn:
@@ -66,6 +70,18 @@ def test_a_backup_is_dated_by_the_clock_in_the_log(age_seconds: int, taken_ms: i
 )
 def test_a_malformed_request_stores_nothing(malformed: Request) -> None:
     assert not {b"downgrade", b"backup"} & stored_after(malformed, code=Code.MALFORMED).keys()
+
+
+def test_the_last_256_names_of_backups_are_kept_from_format_4_on() -> None:
+    names = [b"%064d" % number for number in range(257)]
+    stored = stored_after(*map(named, [*names, names[-1]]), format=4)
+    assert stored[b"backups"].split() == names[1:] and b"backup" not in stored
+    assert (
+        stored_after(named(b"a"), format=4)[b"hash"] != stored_after(named(b"b"), format=4)[b"hash"]
+    )
+    assert stored_after(named(b"a"), format=3) == stored_after(backup(0), format=3)
+    for name in (b"a" * 65, b"a\nb"):
+        assert b"backups" not in stored_after(named(name), code=Code.MALFORMED, format=4)
 
 
 def test_alarms_block_neither() -> None:
