@@ -194,6 +194,7 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
         deletes: bool = True,
         prev_kv: bool = False,
         stamps: bool = False,
+        metadata: bool = False,
         timeout: float | None = None,
     ) -> AsyncWatch:
         """Returns an iterator over the changes of a key or a range.
@@ -224,6 +225,7 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
             prev_kv=prev_kv,
             timeout=timeout,
             stamps=stamps,
+            metadata=metadata,
         )._owned_by(self)
 
     def mirror(

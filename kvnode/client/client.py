@@ -178,6 +178,7 @@ class Client:
         deletes: bool = True,
         prev_kv: bool = False,
         stamps: bool = False,
+        metadata: bool = False,
         timeout: float | None = None,
     ) -> Watch:
         from kvnode.client.blocking import Watch
@@ -194,6 +195,7 @@ class Client:
                 deletes=deletes,
                 prev_kv=prev_kv,
                 stamps=stamps,
+                metadata=metadata,
                 timeout=timeout,
             ),
         )

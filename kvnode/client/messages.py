@@ -16,6 +16,7 @@ from typing import NamedTuple, SupportsInt
 from kvnode._core.codec import messages as codec
 from kvnode.base.text.times import When, as_time, to_ms
 from kvnode.base.wire import protos
+from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.client.misuse import WithoutTruth
 
 Data = bytes | bytearray | memoryview | str
@@ -26,6 +27,8 @@ SORT_TARGETS = {"KEY": 0, "VERSION": 1, "CREATE": 2, "MODIFY": 3, "VALUE": 4}
 COMPARISONS = {"=": 0, ">": 1, "<": 2, "!=": 3}
 COMPARE_TARGETS = {"version": 0, "create": 1, "mod": 2, "value": 3, "lease": 4}
 _ASK_FOR_STAMPS = protos.RangeRequest.encode(stamps=True)
+_ASK_FOR_METADATA = protos.RangeRequest.encode(metadata=True)
+_PUT_METADATA = protos.PutRequest.numbers["metadata"]
 _OP_RANGE = protos.RequestOp.numbers["request_range"]
 _OP_PUT = protos.RequestOp.numbers["request_put"]
 _OP_DELETE_RANGE = protos.RequestOp.numbers["request_delete_range"]
@@ -152,6 +155,7 @@ def range_request(
     min_create_revision: int = 0,
     max_create_revision: int = 0,
     stamps: bool = False,
+    metadata: bool = False,
 ) -> bytes:
     """Encodes an etcdserverpb.RangeRequest. ORDERS and SORT_TARGETS list the sort options."""
     if sort_order == "NONE" and sort_target != "KEY":
@@ -160,6 +164,8 @@ def range_request(
     if not isinstance(revision, int):
         extensions += protos.RangeRequest.encode(time_ms=time_field(revision))
         revision = 0
+    if metadata:
+        extensions += _ASK_FOR_METADATA
     encoded = codec.encode_range(
         as_bytes(key),
         as_bytes(range_end),
@@ -243,12 +249,23 @@ def publish_request(
     excluded: Iterable[Sequence[Data]],
     leases: Mapping[bytes, SupportsInt] | None = None,
     reason: str = "",
+    metadata: Mapping[bytes, Data] | None = None,
 ) -> bytes:
-    """Encodes a kvnodepb.PublishRequest. Its first field is that of a PutBatch."""
-    if leases:
-        first = batch(
-            [put_request(key, value, lease=int(leases.get(key, 0))) for key, value in puts.items()]
-        )
+    """Encodes a kvnodepb.PublishRequest. Its first field is that of a PutBatch.
+
+    Errors: ValueError if `metadata` has a key that `puts` lacks.
+    """
+    if leases or metadata:
+        leases = leases or {}
+        bodies = {
+            key: put_request(key, value, lease=int(leases.get(key, 0)))
+            for key, value in puts.items()
+        }
+        for key, given in (metadata or {}).items():
+            if key not in bodies:
+                raise ValueError(f"metadata has the key {key!r}, but puts does not")
+            bodies[key] += encode_fields([(_PUT_METADATA, as_bytes(given))])
+        first = batch(list(bodies.values()))
     else:
         first = codec.encode_put_batch(list(puts), list(puts.values()))
     encoded_guards = [

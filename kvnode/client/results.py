@@ -69,7 +69,7 @@ class Stamp(Result):
         return from_ms(self.time_ms)
 
 
-class KeyValue(Result, numbers={"stamp": protos.KeyValue.numbers["stamp"]}):
+class KeyValue(Result, numbers=protos.KeyValue.numbers):
     """A key at one revision. `lease` is 0 if it has no lease.
 
     `stamp` is None unless it was requested, and also on etcd and for migrated data.
@@ -87,6 +87,12 @@ class KeyValue(Result, numbers={"stamp": protos.KeyValue.numbers["stamp"]}):
     """The value. It is empty after a read with `keys_only=True`."""
     lease: int
     stamp: Stamp | None
+    metadata: bytes
+    """What `publish` has stored beside the value. It is empty unless it was requested, and after a
+    read with `keys_only=True`."""
+
+    def __init__(self, *, metadata: bytes = b"", **fields: Any) -> None:
+        super().__init__(metadata=metadata, **fields)
 
 
 class RangeResult(Response, numbers={"revision_at": protos.RangeResponse.numbers["revision"]}):

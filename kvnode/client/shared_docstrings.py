@@ -20,6 +20,7 @@ PARAMETERS = {
     "limit": "the maximum number of keys to return. 0 means no limit.",
     "revision": "read the store as it was at this revision or time (`revision_at`). 0 means now.",
     "stamps": "True adds the time, author and message of each change, as `KeyValue.stamp`.",
+    "metadata": "True adds the metadata that `publish` has set, as `KeyValue.metadata`.",
     "serializable": "True reads the member's local state, which may be stale but needs no leader.",
     "keys_only": "True leaves out the values.",
     "prev_kv": "True also returns each changed key as it was before.",

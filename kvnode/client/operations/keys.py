@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import Any, SupportsInt
 
-from kvnode.base.codes import Kind
+from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, is_too_large
 from kvnode.base.text.times import When
+from kvnode.base.versions import FORMAT_METADATA
 from kvnode.base.wire import protos
 from kvnode.client import messages
 from kvnode.client.arguments import public
@@ -15,6 +16,7 @@ from kvnode.client.messages import Condition, Data, Operation, RangeGuard, as_by
 from kvnode.client.operations.sender import RequestSender
 from kvnode.client.operations.single_write import Guard, PutFields, SingleWrite
 from kvnode.client.reads.revision_lookup import times_unknown
+from kvnode.client.reads.store_identity import format_in_force
 from kvnode.client.results import (
     BatchResult,
     CompactResult,
@@ -84,11 +86,12 @@ class KeyOperations(RequestSender):
         revision: When = 0,
         serializable: bool = False,
         stamps: bool = False,
+        metadata: bool = False,
         timeout: float | None = None,
     ) -> KeyValue | None:
         """Reads a key, now or at `revision`. Returns None if the key doesn't exist."""
         body = messages.range_request(
-            key, revision=revision, serializable=serializable, stamps=stamps
+            key, revision=revision, serializable=serializable, stamps=stamps, metadata=metadata
         )
         kvs = _decode_range(revision, await self._call(Kind.RANGE, body, timeout)).kvs
         return kvs[0] if kvs else None
@@ -111,6 +114,7 @@ class KeyOperations(RequestSender):
         min_create_revision: When = 0,
         max_create_revision: When = 0,
         stamps: bool = False,
+        metadata: bool = False,
         timeout: float | None = None,
     ) -> RangeResult:
         """Reads a key or a range.
@@ -139,6 +143,7 @@ class KeyOperations(RequestSender):
             keys_only=keys_only or counts_here,
             count_only=count_only and not counts_here,
             stamps=stamps,
+            metadata=metadata,
             min_mod_revision=await self._first_revision(min_mod_revision, timeout),
             max_mod_revision=await self._last_revision(max_mod_revision, timeout),
             min_create_revision=await self._first_revision(min_create_revision, timeout),
@@ -160,6 +165,7 @@ class KeyOperations(RequestSender):
         serializable: bool = False,
         keys_only: bool = False,
         stamps: bool = False,
+        metadata: bool = False,
     ) -> AsyncIterator[RangeResult]:
         """Reads a large range in parts, sorted by key. Needs kvnode, or etcd 3.7 or newer.
 
@@ -176,6 +182,7 @@ class KeyOperations(RequestSender):
             serializable=serializable,
             keys_only=keys_only,
             stamps=stamps,
+            metadata=metadata,
         )
         async for part in self._stream(Kind.RANGE_STREAM, body):
             yield RangePart.decode(part).range
@@ -283,6 +290,7 @@ class KeyOperations(RequestSender):
         guards: Iterable[RangeGuard] = (),
         excluded: Iterable[Sequence[Data]] = (),
         leases: Mapping[Any, SupportsInt] | None = None,
+        metadata: Mapping[Any, Any] | None = None,
         message: str = "",
         timeout: float | None = None,
     ) -> BatchResult:
@@ -297,13 +305,31 @@ class KeyOperations(RequestSender):
         guards: further keys that must not have changed, as `kvnode.client.messages.RangeGuard`.
         excluded: patterns of keys that guards ignore, each like `"/app/*.lock".split("*")`.
         leases: maps keys of `puts` to the lease, or lease ID, to attach them to.
+        metadata: maps keys of `puts` to their new metadata, at most 256 bytes each. b"" clears it,
+            and the other keys keep theirs. If the store can't keep metadata (`supports_metadata`),
+            a request that sets any is refused with the code NEEDS_UPGRADE.
         message: the reason for the change, stored as revision metadata. If the store is
             full, deletes succeed without it.
         """
         body = messages.publish_request(
-            puts, deletes, compared_at, guards, excluded, leases, message
+            puts, deletes, compared_at, guards, excluded, leases, message, metadata
         )
+        # An older server would ignore the field, and write the values without their metadata.
+        if (
+            metadata
+            and any(metadata.values())
+            and not await self.supports_metadata(timeout=timeout)
+        ):
+            raise RequestError(Code.NEEDS_UPGRADE)
         return await self._write_batch(Kind.PUBLISH, body, len(puts), timeout)
+
+    async def supports_metadata(self, *, timeout: float | None = None) -> bool:
+        """Returns whether the store can keep the `metadata` of `publish`.
+
+        etcd can't, and neither can a cluster before `kvnode upgrade finish` to data format 4.
+        """
+        timeout = self._timeout if timeout is None else timeout
+        return await format_in_force(self._link, timeout) >= FORMAT_METADATA
 
     async def past_events(
         self,
@@ -313,6 +339,7 @@ class KeyOperations(RequestSender):
         prefix: bool = False,
         start_revision: When = 1,
         stamps: bool = False,
+        metadata: bool = False,
     ) -> AsyncIterator[list[Event]]:
         """Yields the stored changes of a key or a range up to now, in lists of whole revisions.
 
@@ -327,7 +354,9 @@ class KeyOperations(RequestSender):
 
         key, range_end = key_range(key, range_end, prefix)
         start = await self._first_revision(start_revision or 1, timeout=None)
-        async for events in replay(self._link, key, range_end, start, stamps, self._timeout):
+        async for events in replay(
+            self._link, key, range_end, start, stamps, metadata, self._timeout
+        ):
             yield events
 
     async def _write_batch(

@@ -23,18 +23,21 @@ async def replay(
     range_end: bytes,
     start_revision: int,
     stamps: bool,
+    metadata: bool,
     timeout: float | None,
 ) -> AsyncIterator[list[Event]]:
     """Yields events in whole revisions, up to the revision that is current when it starts.
 
     stamps: adds the time, author and message of each change.
+    metadata: adds each key's metadata.
     """
     probe = range_request(key, count_only=True)
     last = (await link.request(Kind.RANGE, probe, timeout)).revision
     # A progress notification names no watch. On a shared stream, it might answer a request from
     # before this watch existed.
     stream = WatchStream(link, timeout, shared=False)
-    async with AsyncWatch(stream, key, range_end, start_revision, stamps=stamps) as watch:
+    watch = AsyncWatch(stream, key, range_end, start_revision, stamps=stamps, metadata=metadata)
+    async with watch:
         while watch.revision < last:
             events = await _take(watch, stream, probe)
             events = [event for event in events if event.kv.mod_revision <= last]

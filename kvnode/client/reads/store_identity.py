@@ -11,7 +11,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.base.wire import protos
 from kvnode.client.links.link import Link
-from kvnode.client.results import Response, RevisionAtResult, StoreIdentity
+from kvnode.client.results import Response, RevisionAtResult, StoreIdentity, UpgradeStatusResult
 
 _NOW = protos.RevisionAtRequest.encode(now=True)
 _ANY_KEY = protos.RangeRequest.encode(key=b"\0", count_only=True)
@@ -32,6 +32,18 @@ async def store_identity(link: Link, timeout: float | None) -> StoreIdentity:
         revision=response.revision_at,
         now_ms=response.now_ms,
     )
+
+
+async def format_in_force(link: Link, timeout: float | None) -> int:
+    """Returns the cluster's data format, or 0 on etcd. Errors: those of `Link.call`."""
+    body = protos.UpgradeStatusRequest.encode(linearizable=True)
+    try:
+        status: UpgradeStatusResult = await link.request(Kind.UPGRADE_STATUS, body, timeout)
+    except RequestError as error:
+        if error.code != Code.UNKNOWN_KIND:
+            raise
+        return 0
+    return status.format_in_force
 
 
 async def _identity_of_etcd(link: Link, timeout: float | None) -> StoreIdentity:

@@ -286,6 +286,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         prev_kv: bool = False,
         timeout: float | None = None,
         stamps: bool = False,
+        metadata: bool = False,
     ) -> None:
         self.id: int | None = None  # while it is on the stream
         self.created_at: int | None = None  # the store's revision when the member created it
@@ -297,6 +298,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         self._prev_kv = prev_kv
         self._timeout = timeout
         self._stamps = stamps
+        self._metadata = metadata
         self._start = start_revision
         self._next_revision = start_revision if isinstance(start_revision, int) else 0
         self._cluster_id = 0
@@ -455,6 +457,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
             watch_id=self.id,
             fragment=fragments,
             stamps=self._stamps,
+            metadata=self._metadata,
         )
         return protos.WatchRequest.encode(create_request=create)
 
