@@ -120,7 +120,7 @@ class GatewayBudget:
         self.executing = min(total // 8, 96 * MIB)
         # Above this they are refused. It is higher, because many uploads can end in one turn.
         self.executing_max = max(total * 3 // 8, 160 * MIB)
-        # A native response. It is copied once, and both copies must fit.
+        # A native response. It is built whole, beside the requests and responses of others.
         self.native_response = min(total * 3 // 8, RESPONSE_BYTES_MAX)
         # The keys of all sorted reads. One sort may need all of it.
         self.sorts = min(total * 5 // 8, 256 * MIB)
@@ -172,7 +172,7 @@ class GatewayBudget:
         self.websocket_response = client // 4
         # A native client's waiting requests. Above its credit, they are mostly bookkeeping.
         self.native_waiting = client * 3 // 2
-        # A native client's responses of one turn. One long read may exceed the client's limit.
+        # A native client's responses besides the largest. Refusals can't wait, so they end here.
         self.native_buffer = client * 4
         # A response up to this size is small. It costs about as much as a connection.
         self.small = 64 * KIB
@@ -183,6 +183,8 @@ class GatewayBudget:
         full = (self.total - connection_bytes) * 5 // 8
         return {
             "full": full,
+            # Large requests and native responses may reserve up to this. Small calls need the rest.
+            "reservable": full * 3 // 4,
             # Above this, large requests take turns and streams queue little, so that all fit.
             "tight": full // 3,
             # Above this much unsent output, large reads wait. TLS and transports copy it.

@@ -52,7 +52,7 @@ cdef struct Thresholds:
 
 # The thresholds that shrink as the connections themselves take memory (GatewayBudget.pools).
 cdef struct Pools:
-    int64_t full, tight, responses, overdraft
+    int64_t full, reservable, tight, responses, overdraft
 
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
@@ -99,7 +99,7 @@ cdef struct WaitingRequest:
 # One client: a connection, or a call made inside the process.
 cdef cppclass Account:
     uint32_t number
-    bint is_ordered  # its responses share one byte stream, so none can wait while others pass
+    bint is_ordered  # it sends writes without awaiting earlier ones, and they keep their order
     uint32_t refs  # its connection, each request in progress, and `backlogged`
     int64_t in_bytes  # calls, headers, incomplete messages and waiting requests
     int64_t out_bytes  # unread responses
@@ -157,11 +157,16 @@ cdef class MemoryAccounts:
     cdef dict connections  # by source address: an OrderedDict whose keys are AccountHolders
     cdef object paused  # how to resume each waiting AccountHolder, oldest first
     cdef bint progressed  # an AccountHolder has finished a message since the last tick
+    cdef int idle_ticks  # for which `paused` has not moved
+    cdef int64_t upload_bytes  # the messages of the admitted AccountHolders
     cdef int64_t read_bytes  # of all clients
+    cdef int64_t whole_bytes  # the part of out_bytes that whole responses take
+    cdef bint whole_waits  # a whole response waits, because the others take its room
     cdef int64_t ceiling  # for unsent responses; it rises above their pool if they stall
     cdef int stalled_ticks  # since a large response was admitted
 
     cpdef int maybe_measure(self) except -1
+    cdef bint can_reserve(self, int64_t n) noexcept nogil
     cdef int admit_next(self) except -1
     cdef void set_overloaded(self, bint overloaded) noexcept
 
@@ -173,7 +178,7 @@ cdef class MemoryAccounts:
     cdef bint close_idle(self) except -1
     cdef int pause(self, AccountHolder holder, resume) except -1
     cdef object unpause(self, AccountHolder holder)
-    cdef int on_message_done(self) except -1
+    cdef int on_message_done(self, int64_t size) except -1
 
     cdef Account *new_account(self) except NULL
     cdef void unref(self, Account *account) noexcept nogil
@@ -193,6 +198,12 @@ cdef class MemoryAccounts:
         self.out_bytes += n
         if n > 0:
             self.use_turn_budget(account, n)
+    cdef inline void count_whole(self, int64_t n) noexcept nogil:
+        self.whole_bytes += n
+    cdef inline void start_whole_queue(self) noexcept nogil:
+        self.whole_waits = False
+    cdef inline int64_t excess_of(self, int64_t response_bytes) noexcept nogil:
+        return max(response_bytes - self.limits.unread_step, 0)
     cdef inline void use_turn_budget(self, Account *account, int64_t n) noexcept nogil:
         if account.turn != self.turn:
             account.turn = self.turn
@@ -236,6 +247,7 @@ cdef class MemoryAccounts:
     cdef bint used_turn_budget(self, const Account *account) noexcept nogil
 
     cdef bint admit_response(self, const Account *account, uint64_t size) noexcept nogil
+    cdef bint admit_whole(self, const Account *account, uint64_t size) noexcept nogil
     cdef void move_ceiling(self) noexcept nogil
 
     cdef WaitingRequest *add_waiting(
@@ -261,11 +273,12 @@ cdef class AccountHolder:
     cdef int64_t added  # bytes charged through `add`, which `close` refunds
     cdef int64_t buffered  # the part of `added` that a library holds
     cdef bint admitted  # it may finish its message despite congestion
+    cdef int64_t message_bytes  # of the message for which it waits, or was admitted
 
     cdef bint give_way(self) except -1
     cdef void on_admitted(self) noexcept
     cpdef void add(self, int64_t n) noexcept
     cpdef void set_buffered(self, int64_t n) noexcept
-    cpdef bint wait_if_congested(self, resume) except -1
+    cpdef bint wait_if_congested(self, resume, int64_t size=*) except -1
     cpdef int message_done(self) except -1
     cpdef int close(self) except -1

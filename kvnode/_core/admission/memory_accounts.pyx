@@ -14,9 +14,11 @@ asking is refused. With the default limits:
 - The kinds of its output stop one after the other, 8 MiB (`unread_step`) apart: RangeStreams at 24
   MiB unread, watches at 32, large reads at 40, writes that return values at 48, and small calls at
   56. So a program that neglects a watch can still read and write through the same connection.
-- The gateway is *tight* when all clients together hold 213 MiB. Large requests then arrive one
-  connection after the other. It is *full* at 640 MiB. Clients above an equal share then get no
-  more output.
+- The gateway is *tight* when all clients together hold 213 MiB. Large requests then take turns
+  (`wait_if_congested`). It is *full* at 640 MiB. Clients above an equal share then get no more
+  output.
+- Large responses wait while 160 MiB are unsent (`admit_response`). One that is sent only when it is
+  *whole* gets all its memory at once (`admit_whole`).
 
 Two more states are set from outside. The gateway is *overloaded* while too many requests are in
 execution, which counts as tight. It is *exhausted* while the measured size of the process is at the
@@ -29,6 +31,7 @@ Invariants:
   1. `in_bytes` and `out_bytes` are 0 once a client is gone and its requests have ended.
   2. A number is reused only when no RequestHandle can be charged to it any more (`refs`).
   3. NODE_ACCOUNT belongs to the node itself and has no limit.
+  4. An admitted request or whole response never waits for another client's memory.
 """
 
 from collections import OrderedDict
@@ -55,8 +58,10 @@ cdef enum:
     BUDGET_BYTES = 2097152  # response bytes per client and turn
     FIRST_CALL_NS = 1000000000  # a new connection has this long before it counts as idle
     MEASURE_NS = 2000000
-    ADMIT_MAX = 16  # paused connections that a tick resumes after congestion
+    RESUME_MAX = 16  # paused connections that a tick resumes after congestion
     STALLED_TICKS = 10  # after these, the ceiling for large responses rises
+    OVERDRAFT_TICKS = 50  # in this many, large requests that wait in vain gain one `overdraft`
+    UNKNOWN_MESSAGE_BYTES = 4 << 20  # the default limit of a JSON body
 
 cdef WaitingRequest EMPTY
 
@@ -186,6 +191,10 @@ cdef class MemoryAccounts:
         assert self.clients == len(held) == len(self.holders)
         assert self.fixed_bytes == sum([holder.fixed for holder in self.holders])
         assert self.buffered_bytes == sum([holder.buffered for holder in self.holders])
+        assert self.upload_bytes == sum(
+            [holder.message_bytes for holder in self.holders if holder.admitted]
+        )
+        assert 0 <= self.whole_bytes <= self.out_bytes
         assert self.holders.issuperset(self.paused), "a closed connection is paused"
 
     def connection_labels(self) -> list:
@@ -264,11 +273,10 @@ cdef class MemoryAccounts:
 
         REFUSE means that too many of its requests wait already.
         """
-        # The size of the response is not known yet. A gRPC read may start as a small one, because
-        # `admit_response` can still make it wait. A native read can't wait once its response is in
-        # the connection's byte stream, so it counts as large from the start.
+        # The size of the response is not known yet. The read may start as a small one, because
+        # `admit_response` can still make it wait.
         if account.number == NODE_ACCOUNT or (
-            self.for_output(account, LARGE_READ if account.is_ordered else SMALL) == GO
+            self.for_output(account, SMALL) == GO
             and account.read_bytes <= self.limits.uploads
             and account.running_reads < RUNNING_READS_MAX
         ):
@@ -352,7 +360,7 @@ cdef class MemoryAccounts:
 
     cdef bint admit_response(self, const Account *account, uint64_t size) noexcept nogil:
         """Returns whether a response of this size, or its next part, may be queued now."""
-        if <int64_t> size <= self.limits.small:
+        if <int64_t> size <= self.limits.small or account.number == NODE_ACCOUNT:
             return True
         if self.for_output(account, LARGE_READ) != GO:
             return False
@@ -360,6 +368,23 @@ cdef class MemoryAccounts:
             return False
         self.stalled_ticks = 0
         return True
+
+    cdef bint admit_whole(self, const Account *account, uint64_t size) noexcept nogil:
+        """The same for a response that takes all its memory at once.
+
+        The ceiling alone would let slow clients fill the gateway with those. So beyond their pool,
+        a response must fit. If it doesn't, later ones wait too, until `start_whole_queue`. A stream
+        of smaller ones would otherwise keep it waiting.
+        """
+        if <int64_t> size <= self.limits.small or account.number == NODE_ACCOUNT:
+            return True
+        if self.whole_bytes >= self.pools.responses and self.for_output(account, LARGE_READ) == GO:
+            self.whole_waits |= not self.can_reserve(size)
+        return not self.whole_waits and self.admit_response(account, size)
+
+    cdef bint can_reserve(self, int64_t n) noexcept nogil:
+        """Whether n more bytes fit, even if all admitted requests arrive."""
+        return self.held_bytes() + self.upload_bytes + n <= self.pools.reservable
 
     cdef void move_ceiling(self) noexcept nogil:
         """Makes a little room if responses have stalled, because their clients may never read.
@@ -424,15 +449,32 @@ cdef class MemoryAccounts:
         """Takes a connection out of the queue. Returns how to resume it, or None."""
         return self.paused.pop(holder, None)
 
-    cdef int on_message_done(self) except -1:
+    cdef int on_message_done(self, int64_t size) except -1:
+        self.upload_bytes -= size
         self.progressed = True
         return self.admit_next()
 
     cdef int admit_next(self) except -1:
-        if self.paused and not self.overloaded:
-            holder, resume = self.paused.popitem(last=False)
-            (<AccountHolder> holder).on_admitted()
-            resume()
+        """Lets the first paused connection finish its message, if that fits or is the only one.
+
+        Stalled clients may keep the room for ever. So the message is also admitted once it has
+        waited long enough, which overdraws the memory by about 1% per second at most.
+        """
+        if not self.paused or self.overloaded:
+            return 0
+        cdef AccountHolder holder = next(iter(self.paused))
+        cdef int64_t size = holder.message_bytes
+        if not holder.admitted:
+            # The paused connections hold less than this. More means that finished messages pile up.
+            in_bytes_max = self.pools.reservable + len(self.paused) * self.limits.small
+            is_alone = self.upload_bytes == 0 and self.in_bytes <= in_bytes_max
+            is_overdue = size <= self.idle_ticks * self.pools.overdraft // OVERDRAFT_TICKS
+            if not (self.can_reserve(size) or is_alone or is_overdue):
+                return 0
+            self.upload_bytes += size
+            holder.on_admitted()
+        self.idle_ticks = 0
+        self.unpause(holder)()
         return 0
 
     def attach(self, *, measure) -> None:
@@ -448,9 +490,12 @@ cdef class MemoryAccounts:
         Returns whether connections are still paused. While they are, call it every 10 ms.
         """
         self.move_ceiling()
+        self.idle_ticks = self.idle_ticks + 1 if self.paused and not self.overloaded else 0
         if self.for_gateway() == GO:
-            for _ in range(ADMIT_MAX):
-                self.admit_next()
+            # These are not admitted, and ask again. Otherwise each lull would admit more of them.
+            for _ in range(RESUME_MAX):
+                if self.paused:
+                    self.unpause(next(iter(self.paused)))()
         elif not self.progressed:  # no admitted connection has finished its message
             self.admit_next()
         self.progressed = False
@@ -652,8 +697,8 @@ cdef class AccountHolder:
             self.accounts.count_buffered(n - self.buffered)
             self.buffered = n
 
-    cpdef bint wait_if_congested(self, resume) except -1:
-        """Returns whether the rest of a large message must wait. If so, `resume()` follows.
+    cpdef bint wait_if_congested(self, resume, int64_t size=UNKNOWN_MESSAGE_BYTES) except -1:
+        """Returns whether the rest of a message of `size` bytes must wait. `resume()` then follows.
 
         If 1,000 connections each sent half of a large put, they would fill the memory, and no put
         could run. So in a tight gateway they queue up. An *admitted* connection may finish its
@@ -665,6 +710,8 @@ cdef class AccountHolder:
         if self.account == NULL or not blocked:
             accounts.unpause(self)
             return False
+        if not self.admitted:
+            self.message_bytes = size
         accounts.pause(self, resume)
         return True
 
@@ -672,7 +719,7 @@ cdef class AccountHolder:
         """Passes its turn on to the next connection that waits."""
         if self.admitted:
             self.admitted = False
-            self.accounts.on_message_done()
+            self.accounts.on_message_done(self.message_bytes)
         return 0
 
     cpdef int close(self) except -1:

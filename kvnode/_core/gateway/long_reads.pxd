@@ -48,7 +48,8 @@ cdef cppclass LongRead:
     uint64_t sent_bytes  # of all chunks so far
     uint64_t queued_ns  # when the first read of its set in `read_queue` arrived
     uint64_t started_ns
-    int64_t charged_bytes  # of `out`, charged to the client's account
+    bint is_admitted  # a whole response has its memory, and waits for nothing
+    int64_t charged_bytes  # of `out` or its admitted size, charged to the client's account
     int64_t held_bytes  # of the request, charged to it
 
 
@@ -56,7 +57,6 @@ cdef class LongReads:
     cdef:
         ResponseWriters writers
         deque[LongRead *] reads
-        LongRead *large  # the one buffered read that may exceed its client's limit
         LongRead *sorter  # the one read that may go on sorting while their memory is short
         size_t sort_bytes  # the items of all `reads`
         int64_t stream_bytes
@@ -82,9 +82,9 @@ cdef class LongReads:
     cdef void release_sort(self, LongRead *read) noexcept
     cdef bint claim_space(self, ResponseWriter writer, LongRead *read) noexcept
     cdef bint has_space(self, ResponseWriter writer, LongRead *read) noexcept
+    cdef void charge_whole(self, LongRead *read, int64_t size) noexcept
     cdef void charge(self, LongRead *read) noexcept
     cdef bint step_one(self, RangeReader reader, LongRead *read) except -1
-    cdef bint step_whole(self, RangeReader reader, LongRead *read) except -1
     cdef bint step_txn(self, ResponseWriter writer, RangeReader reader, LongRead *read) except -1
     cdef Status txn_step(self, RangeReader reader, LongRead *read, kv_buf *out) noexcept
     cdef bint end_step(self, LongRead *read, Status rc) except -1

@@ -2,6 +2,7 @@
 """The connections of native clients and their pending responses. See native_connections.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libcpp.list cimport list as linked_list
 from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
@@ -27,6 +28,9 @@ cdef cppclass ClientConnection:
     bint active  # in NativeConnections.active
     Account *account
     int64_t charged  # response bytes charged to the account
+    int64_t whole_bytes  # the part of those that libzmq has not taken yet
+    int64_t largest  # the largest response since nothing was left to send
+    int64_t excess  # the part of `charged` that small calls ignore
     uint32_t user
     uint64_t session  # of its HELLO; 0 if it has none
     uint64_t inflight  # bytes of unanswered requests
@@ -38,8 +42,9 @@ cdef cppclass ClientConnection:
     uint32_t held  # requests that wait for a rate limit
     uint32_t responses  # in `out`
     kv_buf out
-    kv_buf long_out  # the message that is being sent in pieces
-    size_t long_sent  # its bytes that libzmq has accepted
+    linked_list[kv_buf] long_out  # the messages that are sent in pieces, before `out`
+    size_t long_bytes  # their sizes
+    size_t long_sent  # the bytes of the first that libzmq has accepted
     kv_buf long_in  # the pieces that have arrived of the client's next message
     uint32_t long_in_size  # the length of that message
 
@@ -86,6 +91,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef ClientConnection *find(self, uint32_t number, uint32_t generation) noexcept
     cdef int64_t queued_bytes(self, ClientConnection *conn) noexcept
     cdef bint charge(self, ClientConnection *conn) noexcept
+    cdef void set_charge(self, ClientConnection *conn, int64_t whole, int64_t queued) noexcept
     cdef uint8_t *add_response(
         self, ClientConnection *conn, uint32_t id, Code code, int state, size_t n
     ) except NULL
@@ -100,6 +106,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef bint send_batch(
         self, ClientConnection *conn, int op, uint32_t count, const uint8_t *p, size_t n
     ) noexcept
+    cdef void queue_long(self, ClientConnection *conn) noexcept
     cdef bint send_pieces(self, ClientConnection *conn) noexcept
     cdef bint send_responses(self, ClientConnection *conn) noexcept
     cdef void send_plain(self, ClientConnection *conn, int op, bytes body) noexcept

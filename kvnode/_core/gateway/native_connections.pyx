@@ -28,7 +28,8 @@ from functools import partial
 
 from libc.errno cimport EAGAIN, EINTR, ENOMEM
 from libc.stdint cimport uintptr_t
-from libc.string cimport memcpy
+from libc.string cimport memcpy, memmove
+from libcpp.algorithm cimport swap
 
 from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, REFUSE, client_of
 from kvnode._core.bytes.buf cimport (
@@ -79,6 +80,7 @@ cdef enum:
     OUT_KEEP_BYTES = 65536
     STREAMS_BYTES = 1048576  # a connection's streams pause above this much unsent output
     QUEUED_MAX = 1572864  # bytes in libzmq per connection
+    BLOCKING_MS = 10000  # replaces SILENT_MS for unread responses, while others need their memory
     FAULTS_MAX = 100  # a client is disconnected after this many errors
     IDENT_BYTES = 5  # a zero byte and the routing id
     KINDS = 256
@@ -100,11 +102,18 @@ cdef inline Code native_code(Code code) noexcept:
     return CODE_STOPPED if code == CODE_REMOVED else code
 
 
+cdef void pop_long(ClientConnection *conn) noexcept:
+    conn.long_bytes -= conn.long_out.front().n
+    conn.long_sent = 0
+    kv_buf_free(&conn.long_out.front())
+    conn.long_out.pop_front()
+
+
 cdef void free_buffers(ClientConnection *conn) noexcept:
     kv_buf_free(&conn.out)
-    kv_buf_free(&conn.long_out)
     kv_buf_free(&conn.long_in)
-    conn.long_sent = 0
+    while not conn.long_out.empty():
+        pop_long(conn)
 
 
 cdef class NativeConnections(ResponseWriter):
@@ -137,14 +146,14 @@ cdef class NativeConnections(ResponseWriter):
             assert in_use(conn) == (conn.number not in unused)
             assert conn.active == (conn.number in active)
             if not in_use(conn):
-                assert conn.streams == conn.long_in.n == conn.long_out.n == 0
+                assert conn.streams == conn.long_in.n == conn.long_bytes == 0
                 continue
             assert self.by_routing_id.at(conn.routing_id) == conn
             assert (<AccountHolder> self.holder_of[conn.number]).account == conn.account
             assert conn.inflight <= conn.credit
             assert 0 <= conn.charged <= conn.account.out_bytes
-            assert conn.long_sent <= conn.long_out.n
-            if conn.responses or conn.long_out.n:
+            assert conn.long_sent <= conn.long_bytes
+            if conn.responses or conn.long_bytes:
                 assert conn.active, "no flush will send these responses"
 
     cdef NativeSocket sender_of(self, zmq_msg *ident, zmq_msg *body):
@@ -180,7 +189,6 @@ cdef class NativeConnections(ResponseWriter):
         self.socket_of[conn.number] = socket
         conn.account = holder.account
         conn.account.is_ordered = True
-        conn.charged = 0
         conn.user = USER_NOBODY
         conn.routing_id = routing_id
         conn.generation += 1
@@ -210,10 +218,18 @@ cdef class NativeConnections(ResponseWriter):
     cdef bint charge(self, ClientConnection *conn) noexcept:
         """Charges the unsent responses to the account. Returns whether libzmq holds any."""
         cdef int64_t queued = self.queued_bytes(conn)
-        cdef int64_t unsent = <int64_t> (conn.out.n + conn.long_out.n) + queued
-        self.accounts.count_out(conn.account, unsent - conn.charged)
-        conn.charged = unsent
+        if conn.charged or queued or conn.out.n or conn.long_bytes:
+            self.set_charge(conn, conn.out.n + conn.long_bytes, queued)
         return queued > 0
+
+    cdef void set_charge(self, ClientConnection *conn, int64_t whole, int64_t queued) noexcept:
+        # As over gRPC, one huge response must not get the client's small calls refused.
+        conn.largest = min(conn.largest, whole)
+        cdef int64_t excess = self.accounts.excess_of(conn.largest)
+        conn.account.unary_excess += excess - conn.excess
+        self.accounts.count_whole(whole - conn.whole_bytes)
+        self.accounts.count_out(conn.account, whole + queued - conn.charged)
+        conn.excess, conn.whole_bytes, conn.charged = excess, whole, whole + queued
 
     cdef uint8_t *add_response(
         self, ClientConnection *conn, uint32_t id, Code code, int state, size_t n
@@ -258,14 +274,32 @@ cdef class NativeConnections(ResponseWriter):
         self.count_response(conn, ref.kind, code, n)
         conn.inflight -= ref.size
         if conn.out.n >= CHARGE_BYTES:
+            conn.largest = max(conn.largest, <int64_t> n)
             self.charge(conn)
-            if <int64_t> conn.out.n > self.accounts.limits.native_buffer:
+            if <int64_t> conn.out.n - conn.largest > self.accounts.limits.native_buffer:
                 self.disconnect_for(conn, refusals.NO_MEMORY)
+        return 0
+
+    cdef int respond_whole(self, const RequestHandle *ref, kv_buf *body) except -1:
+        cdef ClientConnection *conn = self.find(ref.conn, ref.generation)
+        cdef size_t n = body.n
+        if conn == NULL or n <= PIECE_BYTES:
+            return ResponseWriter.respond_whole(self, ref, body)
+        # A copy would double its memory. So the batch moves into its buffer, in front of it.
+        cdef kv_buf *batch = self.open_response(ref)
+        if kv_buf_grow(body, batch.n) == NULL:
+            raise MemoryError
+        memmove(body.p + batch.n, body.p, n)
+        memcpy(body.p, batch.p, batch.n)
+        swap(batch[0], body[0])
+        conn.largest = max(conn.largest, <int64_t> n)
+        self.close_response(ref, CODE_OK)
+        self.queue_long(conn)
         return 0
 
     cdef int64_t stream_space(self, ClientConnection *conn) noexcept:
         """Returns the bytes that the connection's streams may send now. If <= 0, they must wait."""
-        cdef int64_t unsent = conn.out.n + conn.long_out.n - conn.long_sent
+        cdef int64_t unsent = conn.out.n + conn.long_bytes - conn.long_sent
         return STREAMS_BYTES - unsent - self.queued_bytes(conn)
 
     def respond_to_request(
@@ -325,7 +359,7 @@ cdef class NativeConnections(ResponseWriter):
         cdef bint is_queued
         flushing.swap(self.active)
         for conn in flushing:
-            if in_use(conn) and (conn.responses or conn.long_out.n):
+            if in_use(conn) and (conn.responses or conn.long_bytes):
                 if not conn.blocked:
                     conn.blocked_us = self.now_us
                 conn.blocked = not self.send_responses(conn)
@@ -338,9 +372,9 @@ cdef class NativeConnections(ResponseWriter):
             conn.active = is_queued or conn.blocked
             if conn.active:
                 self.active.push_back(conn)
-                # A `starved` account has a stream that waits for room, and `waiting_count` counts
-                # its requests that wait. Both may need the refund.
-                if conn.blocked or conn.account.starved or conn.account.waiting_count:
+                # Its streams, requests or long reads may be waiting for the refund.
+                account = conn.account
+                if conn.blocked or account.starved or account.waiting_count or account.read_bytes:
                     retry = True
         return retry
 
@@ -393,18 +427,24 @@ cdef class NativeConnections(ResponseWriter):
             self.drop(conn)
         return error == 0
 
+    cdef void queue_long(self, ClientConnection *conn) noexcept:
+        """Moves a batch that is too large for one message (invariant 5) to `long_out`."""
+        write_header(conn.out.p, OP_RESPONSES, conn.responses)
+        conn.long_out.push_back(conn.out)
+        conn.long_bytes += conn.out.n
+        kv_buf_init(&conn.out)
+        conn.responses = 0
+
     cdef bint send_pieces(self, ClientConnection *conn) noexcept:
         """Sends the rest of `long_out`. Returns False if the socket is full or the client gone."""
-        cdef size_t n
-        cdef const uint8_t *piece
-        while conn.long_sent < conn.long_out.n:
-            n = min(conn.long_out.n - conn.long_sent, <size_t> PIECE_BYTES)
-            piece = conn.long_out.p + conn.long_sent
-            if not self.send_batch(conn, OP_PIECE, conn.long_out.n, piece, n):
+        while conn.long_bytes:
+            message = conn.long_out.front()
+            n = min(message.n - conn.long_sent, <size_t> PIECE_BYTES)
+            if not self.send_batch(conn, OP_PIECE, message.n, message.p + conn.long_sent, n):
                 return False
             conn.long_sent += n
-        kv_buf_free(&conn.long_out)
-        conn.long_sent = 0
+            if conn.long_sent == message.n:
+                pop_long(conn)
         return True
 
     cdef bint send_responses(self, ClientConnection *conn) noexcept:
@@ -414,15 +454,10 @@ cdef class NativeConnections(ResponseWriter):
             self.drop(conn)
             return False
         # Finish the message that is partly sent, because later responses must not overtake it.
-        if conn.long_out.n and not self.send_pieces(conn):
+        if conn.long_bytes and not self.send_pieces(conn):
             return False
         if conn.responses and conn.out.n > PIECE_BYTES:
-            # The batch is too large for one message (invariant 5). Its buffer becomes `long_out`,
-            # and new responses go into a new one.
-            write_header(conn.out.p, OP_RESPONSES, conn.responses)
-            conn.long_out = conn.out
-            kv_buf_init(&conn.out)
-            conn.responses = 0
+            self.queue_long(conn)
             return self.send_pieces(conn)
         if conn.responses:
             if not self.send_batch(
@@ -525,11 +560,13 @@ cdef class NativeConnections(ResponseWriter):
         if conn.streams:
             conn.streams = 0
             self.ended.push_back(key_of(conn))  # NativeStreams.flush ends them
-        self.accounts.count_out(conn.account, -conn.charged)
+        self.set_charge(conn, whole=0, queued=0)
         cdef AccountHolder holder = self.holder_of[conn.number]
         if holder.added:  # Python may still handle some of its requests
             self.add_event(("closed", conn.number, conn.generation))
         cdef NativeSocket socket = self.socket_of[conn.number]
+        socket.expect_pieces(0)
+        socket.holder.message_done()
         socket.charge_output(self.queued_bytes(conn))
         if self.queued_bytes(conn) > STREAMS_BYTES:
             socket.end_for(refusals.NOT_READING)
@@ -576,16 +613,18 @@ cdef class NativeConnections(ResponseWriter):
 
     def expire(self, uint64_t now_us) -> int:
         """Closes connections that have no HELLO after HELLO_MS, or have been silent or blocked for
-        SILENT_MS. Returns how many."""
+        too long. Returns how many."""
         cdef size_t before = self.by_routing_id.size()
         cdef uint64_t timeout_us
+        cdef bint others_wait = self.accounts.whole_waits and self.accounts.read_bytes > 0
+        cdef uint64_t blocked_ms_max = <int> BLOCKING_MS if others_wait else <int> SILENT_MS
         for conn in self.conns:
             if not in_use(conn):
                 continue
             timeout_us = 1000 * (SILENT_MS if conn.phase == ACCEPTED else HELLO_MS)
             if (<NativeSocket> self.socket_of[conn.number]).has_waiting_input():
                 conn.seen_us = now_us  # it is not silent
-            if conn.blocked and now_us > conn.blocked_us + 1000 * SILENT_MS:
+            if conn.blocked and now_us > conn.blocked_us + 1000 * blocked_ms_max:
                 self.disconnect_for(conn, refusals.NOT_READING)
             elif not conn.inflight and now_us > conn.seen_us + timeout_us:
                 # Without the error, a client that only reads a stream would never notice.

@@ -341,7 +341,8 @@ cdef class NativeRequests:
             return None
         finally:
             count_work(WORK_MESSAGE + n // BYTES_PER_WORK)
-            socket.holder.message_done()  # the next large frame gets its turn
+            if socket.holder.admitted and not socket.missing_bytes:
+                socket.holder.message_done()  # the next large message gets its turn
 
     cdef RemainingItems resume(self, RemainingItems rest, uint64_t until):
         """The same for the rest of a message, which ends with its connection."""
@@ -396,7 +397,10 @@ cdef class NativeRequests:
         elif header.opcode == OP_PING:
             # A client concludes that a request is lost if later PINGs are answered before it.
             # RECEIVING shows that the gateway is alive, and does not make the client resend.
-            if conn.held or self.should_wait(conn.inflight):
+            # A long read may be waiting for memory, so it counts as costly.
+            if conn.held or self.should_wait(
+                <uint64_t> COSTLY_BYTES if conn.account.read_bytes else conn.inflight
+            ):
                 connections.send_plain(conn, OP_RECEIVING, b"")
             elif not conn.blocked:  # a PONG must not overtake responses
                 connections.send_plain(conn, OP_PONG, p[:n])
@@ -438,13 +442,12 @@ cdef class NativeRequests:
                 b"whole message, which must fit into the credit",
             )
         connections.accounts.maybe_measure()  # a small piece can make the whole buffer move
-        cdef bint is_large = <int64_t> conn.long_in.n > connections.accounts.limits.small
-        if is_large and connections.accounts.exhausted:
-            return connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
         kv_put_bytes(&conn.long_in, p, n)
         if conn.long_in.err:
             raise MemoryError
         connections.holder_of[conn.number].add(n)
+        if size > connections.accounts.limits.small:
+            (<NativeSocket> connections.socket_of[conn.number]).expect_pieces(size - conn.long_in.n)
         # On a slow link, the whole message takes long. Show the client that its pieces arrive.
         if connections.now_us > conn.receiving_us + RECEIVING_US:
             conn.receiving_us = connections.now_us

@@ -19,7 +19,7 @@ cdef enum InputWait:
     FOR_HANDSHAKE  # for the state OPEN, or for libzmq's answer to the last command
     FOR_FLOOD_SHARE  # it sends heartbeats too fast
     FOR_GATEWAY  # it is ahead
-    FOR_MEMORY  # for its turn to finish a large frame
+    FOR_MEMORY  # for its turn to finish a large frame, or a message in pieces
 
 
 cdef class NativeSocket:
@@ -55,6 +55,7 @@ cdef class NativeSocket:
 
     cdef object backlog  # a deque of the delivered messages that have not been handled
     cdef int64_t backlog_bytes
+    cdef int64_t missing_bytes  # of the large message whose pieces are being joined
 
     cdef RouterFrames output
     cdef int64_t sent_bytes  # of all messages that the ROUTER has taken for it
@@ -63,7 +64,7 @@ cdef class NativeSocket:
     cdef InputWait pass_frames(self) except *
     cdef void count_passed(self, Frame frame) noexcept
     cdef bint is_ahead(self) except -1
-    cdef bint wait_for_turn(self) except -1
+    cdef bint wait_for_turn(self, int64_t size) except -1
     cdef bint may_pass_heartbeat(self) noexcept
     cdef int pass_flood(self, int64_t heartbeats) except -1
     cdef int recount(self) except -1
@@ -89,6 +90,8 @@ cdef class NativeSocket:
         return self.sent_bytes - self.output.message_bytes
     cdef inline void count_sent(self, size_t size) noexcept:
         self.sent_bytes += size
+    cdef inline void expect_pieces(self, int64_t missing_bytes) noexcept:
+        self.missing_bytes = missing_bytes
     cdef inline void count_fault(self) noexcept:
         self.faults += 1
     cdef inline void call_when_closed(self, callback) noexcept:

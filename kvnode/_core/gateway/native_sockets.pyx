@@ -29,14 +29,13 @@ from itertools import islice
 
 from libc.stdint cimport INT64_MAX, uint8_t
 
-from kvnode._core.admission.memory_accounts cimport GO
 from kvnode._core.codec.native cimport CREDIT_BYTES, HEADER_BYTES, HELLO_MS, PIECE_BYTES
 from kvnode._core.net.sockets cimport getpeername, sockaddr, socklen_t
 from kvnode._core.net.zmtp cimport HANDSHAKE, HEARTBEAT, MESSAGE, may_be_heartbeat
 from kvnode._core.shared.meters cimport meter_now_ns
 
 from kvnode._core.shared.connection_errors import log
-from kvnode._core.shared.refusals import NO_MEMORY, report_ended_client
+from kvnode._core.shared.refusals import report_ended_client
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import MIB, NATIVE_CONNECTION_BYTES
 
@@ -155,6 +154,8 @@ cdef class NativeSocket:
             self.table.queue_flood(self)
         if wait == self.wait:
             return
+        if self.wait == FOR_MEMORY:
+            self.table.accounts.unpause(self.holder)  # it may no longer need a turn
         self.wait = wait
         if self.is_waiting():
             self.table.waiting.add(self)
@@ -176,16 +177,15 @@ cdef class NativeSocket:
                 return FOR_HANDSHAKE
             if self.is_ahead():
                 return FOR_GATEWAY
+            if self.missing_bytes and not self.is_after_heartbeat:  # invariant 3
+                if self.wait_for_turn(self.missing_bytes):
+                    return FOR_MEMORY
             frame = self.input.check(p + self.unread_at, n - self.unread_at)
             if frame.kind == MESSAGE and <int64_t> frame.content > self.allowance:
                 raise DecodeError("it sent too much before its HELLO was accepted")
             if frame.size > n - self.unread_at:
-                if <int64_t> frame.size <= accounts.limits.small:
-                    break
-                if self.wait_for_turn():
+                if <int64_t> frame.size > accounts.limits.small and self.wait_for_turn(frame.size):
                     return FOR_MEMORY
-                if accounts.exhausted and <int64_t> (n - self.unread_at) > accounts.limits.small:
-                    raise DecodeError(NO_MEMORY)
                 break
             if frame.kind == HEARTBEAT and self.heartbeats >= UNANSWERED_MAX:
                 raise DecodeError("it sends ZeroMQ heartbeats, but doesn't read their answers")
@@ -209,22 +209,24 @@ cdef class NativeSocket:
             self.metadata_bytes += frame.content
 
     cdef bint is_ahead(self) except -1:
-        """While memory is tight, a client may have only one message that is not handled."""
+        """While memory is tight, a client may have only one message that is not handled.
+
+        The pieces of an admitted message count as one.
+        """
+        cdef int64_t size = self.frame_bytes + self.backlog_bytes
         cdef int64_t frames = self.frames + len(self.backlog)
         if frames == 0 or self.is_after_heartbeat:  # invariant 3
             return False
-        if frames >= AHEAD_FRAMES or self.frame_bytes + self.backlog_bytes >= AHEAD_BYTES:
+        if frames >= AHEAD_FRAMES or size >= AHEAD_BYTES:
             return True
-        return is_tight(self.table.accounts)
+        cdef bint has_turn = self.holder.admitted and size < self.missing_bytes
+        return is_tight(self.table.accounts) and not has_turn
 
-    cdef bint wait_for_turn(self) except -1:
-        """Large frames take turns while memory is tight, as large gRPC requests do."""
-        cdef MemoryAccounts accounts = self.table.accounts
-        if accounts.for_gateway() == GO:
-            self.holder.admitted = False  # or each lull would add to those that need not wait
-        elif self.is_after_heartbeat and not is_tight(accounts):  # invariant 3
+    cdef bint wait_for_turn(self, int64_t size) except -1:
+        """Large messages take turns while memory is tight, in one queue with those of gRPC."""
+        if not is_tight(self.table.accounts):
             return False
-        return self.holder.wait_if_congested(self.pass_later)
+        return self.holder.wait_if_congested(self.pass_later, size)
 
     cdef bint may_pass_heartbeat(self) noexcept:
         """Takes a heartbeat from the client's own rate, or from its share of a flood."""
@@ -291,8 +293,8 @@ cdef class NativeSocket:
         return self.on_handled()
 
     cdef int on_handled(self) except -1:
-        """Lets a client that is ahead try again."""
-        if self.wait == FOR_GATEWAY:
+        """Lets a client that waits try again."""
+        if self.is_waiting():
             self.table.due[self] = None
         return self.recount()
 

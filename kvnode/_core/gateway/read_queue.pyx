@@ -20,7 +20,7 @@ Invariants:
   3. If a client does not read its responses, its reads wait in its account until it does.
   4. Read permission is checked in the snapshot that answers the read.
   5. Reads also wait there once their client, or all clients, have had their share of the turn.
-  6. If there is no room for its large response, a gRPC read waits as a long read.
+  6. If there is no room for its large response, a read waits as a long read.
      So it keeps its read index, and its client's other requests go on.
 """
 
@@ -376,8 +376,7 @@ cdef class ReadQueue:
         """Sends the open response of `size` bytes, unless it must wait (invariant 6)."""
         cdef ResponseWriter writer = self.writers.of(&item.ref)
         cdef Account *account = self.accounts.of(&item.ref)
-        # Only gRPC's writer has `calls`. Native responses share one byte stream, so none can wait.
-        if writer.calls is not None and not self.accounts.admit_response(account, size):
+        if not self.accounts.admit_whole(account, size):
             writer.undo_response(&item.ref)
             return self.restart_as_long(reader, item, body)
         self.note_end(item, body, code, size)

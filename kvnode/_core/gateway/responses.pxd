@@ -56,6 +56,7 @@ cdef class ResponseWriter:
     cdef int respond(
         self, const RequestHandle *ref, Code code, int state, const uint8_t *p, size_t n
     ) except -1
+    cdef int respond_whole(self, const RequestHandle *ref, kv_buf *body) except -1
     cdef int refuse(self, const RequestHandle *ref, Code code, bytes detail=*) except -1
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL
     cdef int close_response(self, const RequestHandle *ref, Code code) except -1

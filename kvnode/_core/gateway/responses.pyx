@@ -11,6 +11,7 @@ Invariants:
 
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim
 from kvnode._core.codec.envelope cimport STATE_EXECUTED, STATE_REFUSED
+from kvnode._core.shared.codes cimport CODE_OK
 
 cdef enum:
     KEEP_BYTES = 1 << 20  # a buffer up to this size is kept for reuse
@@ -32,6 +33,10 @@ cdef class ResponseWriter:
     ) except -1:
         """Queues the response. Each request gets exactly one, unless its client is gone."""
         raise NotImplementedError
+
+    cdef int respond_whole(self, const RequestHandle *ref, kv_buf *body) except -1:
+        """Queues a read's result. To save a copy, the writer may swap `body` for another buffer."""
+        return self.respond(ref, CODE_OK, STATE_EXECUTED, body.p, body.n)
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
         """Returns a buffer to append the response to.

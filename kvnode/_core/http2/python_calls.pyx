@@ -39,6 +39,8 @@ from kvnode.base.connections.authors import NO_CLIENT
 
 cdef enum:
     HANDLER_BYTES = 4096  # the Python objects of one call
+    FIRST_BYTES = 4096  # of a response; a large one may have to wait before the rest is taken
+    PYTHON_COPIES = 3  # of a response: its chunks, the joined message, and the decoded one
 
 
 cdef dict decode_metadata(list pairs):
@@ -325,10 +327,12 @@ cdef class LocalCall(LocalClient):
 
     cdef int drain(self, Stream *stream) except -1:
         cdef bytes chunk
+        cdef size_t small_bytes = self.streams.accounts.limits.small
         self.draining = True
         while stream.queued and not self.done and not self.paused:
             # A long message arrives over several flushes. Its chunks are charged until it is whole.
-            chunk = PyBytes_FromStringAndSize(NULL, self.next_chunk(stream, stream.queued))
+            size = self.next_chunk(stream, stream.queued if self.left else <size_t> FIRST_BYTES)
+            chunk = PyBytes_FromStringAndSize(NULL, size)
             self.streams.take_output(stream, chunk, len(chunk))
             self.chunks.append(chunk)
             self.holder.add(len(chunk))
@@ -346,8 +350,13 @@ cdef class LocalCall(LocalClient):
             elif self.left == 0:
                 message = b"".join(self.chunks)
                 self.chunks = []
+                self.holder.message_done()  # before the refund, because Python keeps the message
                 self.holder.add(-len(message))
                 self.run(self.on_message, message)
+            elif self.left > small_bytes and not has_finished(stream):
+                # Half-collected responses could fill the memory, so they take turns like requests.
+                # That of a finished call is in memory already.
+                self.paused = self.holder.wait_if_congested(self.resume, PYTHON_COPIES * self.left)
         # Unless the call is done or paused, the loop has taken all output, so on_end comes last.
         if has_finished(stream) and not self.done and not self.paused:
             self.done = True

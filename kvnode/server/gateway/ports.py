@@ -29,7 +29,8 @@ from kvnode.server.process import ProcessContext
 
 
 class ClientPorts:
-    """`pump` does the work of a turn, without reading the native socket."""
+    """`pump` does the work of a turn, without reading the native socket. `restart(reason)` ends
+    the process, and the supervisor starts a new one."""
 
     def __init__(
         self,
@@ -40,6 +41,7 @@ class ClientPorts:
         watches: WatchService,
         readiness: Readiness,
         pump: Callable[[], None],
+        restart: Callable[[str], None],
     ) -> None:
         self.context = context
         self.turns = turns
@@ -58,7 +60,7 @@ class ClientPorts:
         paths.availability.when_updated(services.health.set_serving)
         turns.when_draining(paths.leases.calls.finish_streams, watches.drain)
         turns.drain_while(paths.has_open_requests)
-        self.native = self._create_native_port(pump)
+        self.native = self._create_native_port(pump, restart)
         for source in (paths.writers.slow, paths.http2, self.native.conns):
             source.reports.start(member.request_log, member.request_log.wants_all)
         self.listener = self._create_listener()
@@ -67,7 +69,9 @@ class ClientPorts:
             context, turns, member, readiness, paths.proposer, watches.hub, self.listener
         )
 
-    def _create_native_port(self, pump: Callable[[], None]) -> NativePort:
+    def _create_native_port(
+        self, pump: Callable[[], None], restart: Callable[[str], None]
+    ) -> NativePort:
         config = self.context.config
         curve = None
         if config.zmq_key_file:
@@ -77,6 +81,7 @@ class ClientPorts:
             self.turns,
             self.paths,
             pump=pump,
+            restart=restart,
             max_request_bytes=config.max_request_bytes,
             curve=curve,
             leader=self.member.cluster.leader,

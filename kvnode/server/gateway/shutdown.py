@@ -37,6 +37,12 @@ class Shutdown:
         self.exit_status = EXIT_REMOVED
         self.drain()
 
+    def restart(self, reason: str) -> None:
+        """Drain after this callback, and exit. The supervisor starts a new gateway."""
+        log.error("the gateway is restarting, because %s", reason)
+        self.exit_status = self.exit_status or 1
+        self.turns.loop.call_soon(self.drain)
+
     def _stop_when_drained(self, deadline: float) -> None:
         loop = self.turns.loop
         self.turns.now()

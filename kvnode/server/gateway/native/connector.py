@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
@@ -18,10 +18,14 @@ OPENING_MAX = 32
 
 @dataclass
 class RouterConnector:
-    """The ROUTER listens at `path`. `sockets` takes over each connection."""
+    """The ROUTER listens at `path`. `sockets` takes over each connection.
+
+    `on_unreachable(reason)` is called if `path` no longer leads to the ROUTER.
+    """
 
     sockets: NativeSockets
     path: str
+    on_unreachable: Callable[[str], None]
 
     @property
     def opening(self) -> int:
@@ -45,7 +49,12 @@ class RouterConnector:
             unix = on_error.enter_context(socket.socket(socket.AF_UNIX))
             unix.setblocking(False)
             unix.bind(name)
-            unix.connect(self.path)
+            try:
+                unix.connect(self.path)
+            except (FileNotFoundError, ConnectionRefusedError, PermissionError) as error:
+                name_in_folder = os.path.basename(self.path)
+                self.on_unreachable(f"it can't reach run/{name_in_folder}: {error.strerror}")
+                raise
             on_error.pop_all()
         return _create_transports(self.sockets.add(name, peer), tcp, unix)
 

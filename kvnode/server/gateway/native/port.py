@@ -50,6 +50,7 @@ class NativePort:
         paths: RequestPaths,
         *,
         pump: Callable[[], None],
+        restart: Callable[[str], None],
         max_request_bytes: int,
         curve: CurveAuthenticator | None,
         leader: Callable[[], int],
@@ -66,7 +67,7 @@ class NativePort:
         self.socket = self._bind(Path(path))
         self.accounts = paths.accounts
         self.sockets = NativeSockets(self.accounts, self.loop, curve is not None, turns.soon)
-        self.connector = RouterConnector(self.sockets, path)
+        self.connector = RouterConnector(self.sockets, path, on_unreachable=restart)
         self.is_reassuring = False
         self.conns = NativeConnections(functions(), self.socket.underlying, self.sockets)
         paths.writers.add(self.conns)

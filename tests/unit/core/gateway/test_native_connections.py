@@ -6,6 +6,7 @@ import random
 import socket
 from pathlib import Path
 
+import pytest
 import uvloop
 import zmq
 
@@ -58,7 +59,7 @@ class NativeMember(OneMember):
         with binding(self.router):
             self.router.bind(f"ipc://{path}")
         self.sockets = NativeSockets(self.sinks.accounts, self.loop, False, lambda: None)
-        self.connector = RouterConnector(self.sockets, path)
+        self.connector = RouterConnector(self.sockets, path, pytest.fail)
         self.conns = NativeConnections(functions(), self.router.underlying, self.sockets)
         streams = NativeStreams(self.http2, self.conns)
         self.sinks.add(self.conns)
