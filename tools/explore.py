@@ -20,6 +20,7 @@ FUZZER_SHARE = SIMULATOR_SHARE = 0.12  # of the time; the slow tests get what is
 SEARCHES = (
     "tests/unit/core/shared/test_pauses.py",
     "tests/differential/test_large_store.py",
+    "tests/faults/memory/test_crowds.py::test_search",
     "tests/cluster/recovery/test_corrupt_member.py::test_search_with_events",
 )
 

@@ -167,6 +167,7 @@ cdef class MemoryAccounts:
 
     cpdef int maybe_measure(self) except -1
     cdef bint can_reserve(self, int64_t n) noexcept nogil
+    cdef bint has_nothing_to_await(self) except -1
     cdef int admit_next(self) except -1
     cdef void set_overloaded(self, bint overloaded) noexcept
 

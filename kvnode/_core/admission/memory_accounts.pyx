@@ -454,8 +454,18 @@ cdef class MemoryAccounts:
         self.progressed = True
         return self.admit_next()
 
+    cdef bint has_nothing_to_await(self) except -1:
+        """Whether no message is admitted, and few have arrived. Waiting would then free nothing."""
+        cdef AccountHolder holder
+        if self.upload_bytes:
+            return False
+        cdef int64_t arrived = self.in_bytes
+        for holder in self.paused:
+            arrived -= holder.account.in_bytes
+        return arrived <= self.pools.tight
+
     cdef int admit_next(self) except -1:
-        """Lets the first paused connection finish its message, if that fits or is the only one.
+        """Lets the first paused connection finish its message, if that fits.
 
         Stalled clients may keep the room for ever. So the message is also admitted once it has
         waited long enough, which overdraws the memory by about 1% per second at most.
@@ -465,11 +475,8 @@ cdef class MemoryAccounts:
         cdef AccountHolder holder = next(iter(self.paused))
         cdef int64_t size = holder.message_bytes
         if not holder.admitted:
-            # The paused connections hold less than this. More means that finished messages pile up.
-            in_bytes_max = self.pools.reservable + len(self.paused) * self.limits.small
-            is_alone = self.upload_bytes == 0 and self.in_bytes <= in_bytes_max
             is_overdue = size <= self.idle_ticks * self.pools.overdraft // OVERDRAFT_TICKS
-            if not (self.can_reserve(size) or is_alone or is_overdue):
+            if not (is_overdue or self.can_reserve(size) or self.has_nothing_to_await()):
                 return 0
             self.upload_bytes += size
             holder.on_admitted()
@@ -726,12 +733,12 @@ cdef class AccountHolder:
         """Refunds its charges. Further calls do nothing."""
         if self.account == NULL:
             return 0
+        resume = self.accounts.unpause(self)
         self.set_buffered(0)
         self.add(-self.added)
         self.accounts.remove_holder(self)
         self.account = NULL
         self.evict = self.end_if_idle = None
-        resume = self.accounts.unpause(self)
         if resume is not None:
             resume()
         return self.message_done()

@@ -565,7 +565,7 @@ cdef class NativeConnections(ResponseWriter):
         if holder.added:  # Python may still handle some of its requests
             self.add_event(("closed", conn.number, conn.generation))
         cdef NativeSocket socket = self.socket_of[conn.number]
-        socket.expect_pieces(0)
+        socket.count_pieces(0, 0)
         socket.holder.message_done()
         socket.charge_output(self.queued_bytes(conn))
         if self.queued_bytes(conn) > STREAMS_BYTES:

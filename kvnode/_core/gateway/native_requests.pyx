@@ -445,9 +445,7 @@ cdef class NativeRequests:
         kv_put_bytes(&conn.long_in, p, n)
         if conn.long_in.err:
             raise MemoryError
-        connections.holder_of[conn.number].add(n)
-        if size > connections.accounts.limits.small:
-            (<NativeSocket> connections.socket_of[conn.number]).expect_pieces(size - conn.long_in.n)
+        (<NativeSocket> connections.socket_of[conn.number]).count_pieces(conn.long_in.n, size)
         # On a slow link, the whole message takes long. Show the client that its pieces arrive.
         if connections.now_us > conn.receiving_us + RECEIVING_US:
             conn.receiving_us = connections.now_us
@@ -457,7 +455,7 @@ cdef class NativeRequests:
     cdef RemainingItems on_last_piece(self, ClientConnection *conn, uint64_t until):
         cdef kv_buf whole = conn.long_in  # it must outlive a connection that is dropped
         kv_buf_init(&conn.long_in)
-        self.conns.holder_of[conn.number].add(-<int64_t> whole.n)
+        (<NativeSocket> self.conns.socket_of[conn.number]).count_pieces(0, 0)
         cdef const NativeHeader *header = read_header(whole.p, whole.n)
         try:
             if header == NULL or header.opcode != OP_REQUESTS:

@@ -55,7 +55,8 @@ cdef class NativeSocket:
 
     cdef object backlog  # a deque of the delivered messages that have not been handled
     cdef int64_t backlog_bytes
-    cdef int64_t missing_bytes  # of the large message whose pieces are being joined
+    cdef int64_t joined_bytes  # of the message that arrives in pieces
+    cdef int64_t missing_bytes  # of that message, or 0 unless it is large
 
     cdef RouterFrames output
     cdef int64_t sent_bytes  # of all messages that the ROUTER has taken for it
@@ -71,6 +72,7 @@ cdef class NativeSocket:
     cdef int on_delivered(self, size_t size) except -1
     cdef int push_backlog(self, message) except -1
     cdef int replace_first(self, rest) except -1
+    cdef int count_pieces(self, int64_t joined_bytes, int64_t size) except -1
     cdef int on_handled(self) except -1
     cdef int on_identified(self, uint32_t routing_id, bytes announced_id) except -1
     cdef void on_hello_accepted(self) noexcept
@@ -90,8 +92,6 @@ cdef class NativeSocket:
         return self.sent_bytes - self.output.message_bytes
     cdef inline void count_sent(self, size_t size) noexcept:
         self.sent_bytes += size
-    cdef inline void expect_pieces(self, int64_t missing_bytes) noexcept:
-        self.missing_bytes = missing_bytes
     cdef inline void count_fault(self) noexcept:
         self.faults += 1
     cdef inline void call_when_closed(self, callback) noexcept:

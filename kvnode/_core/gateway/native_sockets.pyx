@@ -262,6 +262,7 @@ cdef class NativeSocket:
             + FRAME_BYTES * (self.frames + len(self.backlog))
             + BUFFER_BYTES * (self.buffers + (self.heartbeats if self.table.encrypted else 0))
             + self.backlog_bytes
+            + self.joined_bytes
             + self.orphaned_bytes
         )
         self.holder.add(size - self.charged)
@@ -291,6 +292,12 @@ cdef class NativeSocket:
                 self.backlog.appendleft(rest)
                 self.backlog_bytes += len(rest)
         return self.on_handled()
+
+    cdef int count_pieces(self, int64_t joined_bytes, int64_t size) except -1:
+        """Charges the part that has been joined of a message of `size` bytes."""
+        self.joined_bytes = joined_bytes
+        self.missing_bytes = size - joined_bytes if size > self.table.accounts.limits.small else 0
+        return self.recount()
 
     cdef int on_handled(self) except -1:
         """Lets a client that waits try again."""

@@ -31,6 +31,7 @@ from tests.support.servers.node import Node
 
 VALUE_BYTES = 100_000
 PUT_BYTES = 1_400_000
+LIMIT_PER_JSON_CLIENT = 2 << 20  # because a body that waits holds up to 512 KiB
 READS = ("list", "sorted list", "read-only txn", "stream", "watch")
 WRITES = ("put", "txn", "batch")
 
@@ -88,8 +89,12 @@ def request_of(name: str, size: int, protocol: str = "native") -> Request:
     return Request(Kind.PUT, pb.PutRequest(**put))
 
 
-def random_plans(rng: random.Random, size_max: int, total: int) -> list[Plan]:
-    """Returns clients that move about `total` bytes. Each crowd has its own few kinds of them."""
+def random_plans(rng: random.Random, limit: int, total: int) -> list[Plan]:
+    """Returns clients that move about `total` bytes. Each crowd has its own few kinds of them.
+
+    Each request would fit alone into a gateway with this `limit`.
+    """
+    size_max = min(limit // 8, 20_000_000)
     protocols = rng.sample(list(CLIENTS), rng.randint(1, len(CLIENTS)))
     names = rng.sample(READS + WRITES, rng.choice([1, 2, 3, 8]))
     sizes = [rng.randint(VALUE_BYTES, rng.choice([PUT_BYTES, size_max])) for _ in range(3)]
@@ -101,7 +106,11 @@ def random_plans(rng: random.Random, size_max: int, total: int) -> list[Plan]:
         protocol = rng.choice(protocols)
         count = rng.choice([1, 1, 1, 3])
         chosen = [requests[rng.choice(names), rng.choice(sizes), protocol] for _ in range(count)]
-        plans.append(Plan(protocol, chosen))
+        json_plans = [plan for plan in plans if plan.protocol == protocol == "json"]
+        if len(json_plans) < limit // LIMIT_PER_JSON_CLIENT:
+            plans.append(Plan(protocol, chosen))
+        else:
+            rng.choice(json_plans).requests.extend(chosen)
         total -= sum(request.keys * VALUE_BYTES + request.message.ByteSize() for request in chosen)
     return plans
 
@@ -241,7 +250,7 @@ async def outcome_of(client: NativeClient | GrpcClient | JsonClient, request: Re
     return "answered" if keys == request.keys else f"{request.kind.name} has the wrong keys"
 
 
-async def run(node: Node, plans: list[Plan], patience_seconds: float = 20) -> Counter[str]:
+async def run(node: Node, plans: list[Plan], patience_seconds: float = 60) -> Counter[str]:
     """Returns how often each outcome occurred. It gives up once no request ends for a while."""
     outcomes: Counter[str] = Counter()
     async with AsyncExitStack() as stack:

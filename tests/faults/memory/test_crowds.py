@@ -77,11 +77,13 @@ def check_crowd(folder: Path, limit: int, plans: list[Plan]) -> None:
 def random_crowd(seed: int, limits: list[int], times_limit: int) -> tuple[int, list[Plan]]:
     rng = random.Random(seed)
     limit = rng.choice(limits) * MIB
-    return limit, crowd.random_plans(rng, min(limit // 8, 20 * MB), times_limit * limit)
+    return limit, crowd.random_plans(rng, limit, times_limit * limit)
 
 
-@pytest.mark.parametrize("seed", [5, 36, 22, 4, 3])
+@pytest.mark.quick_cases(2)
+@pytest.mark.parametrize("seed", [36, 3, 4, 5, 22])
 def test_a_short_search(tmp_path: Path, seed: int) -> None:
+    """Seed 36 has native lists that would fill the memory if each were half built. 3 has it all."""
     check_crowd(tmp_path, *random_crowd(seed, [64], times_limit=3))
 
 
