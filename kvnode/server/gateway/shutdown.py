@@ -10,7 +10,7 @@ from typing import Any
 
 from kvnode._core.shared import connection_errors
 from kvnode.server.gateway.turns import TurnScheduler
-from kvnode.server.process import EXIT_REMOVED
+from kvnode.server.process import EXIT_FATAL, EXIT_REMOVED
 
 log = logging.getLogger("gateway")
 
@@ -37,10 +37,11 @@ class Shutdown:
         self.exit_status = EXIT_REMOVED
         self.drain()
 
-    def restart(self, reason: str) -> None:
-        """Drain after this callback, and exit. The supervisor starts a new gateway."""
-        log.error("the gateway is restarting, because %s", reason)
-        self.exit_status = self.exit_status or 1
+    def restart(self, reason: str, whole_node: bool) -> None:
+        """Drain after this callback, and exit. The supervisor starts a new gateway. With
+        `whole_node` it stops instead, and the service manager starts a new node."""
+        log.error("the %s must restart, because %s", "node" if whole_node else "gateway", reason)
+        self.exit_status = self.exit_status or (EXIT_FATAL if whole_node else 1)
         self.turns.loop.call_soon(self.drain)
 
     def _stop_when_drained(self, deadline: float) -> None:

@@ -34,6 +34,7 @@ PUT_BYTES = 1_400_000
 LIMIT_PER_JSON_CLIENT = 2 << 20  # because a body that waits holds up to 512 KiB
 READS = ("list", "sorted list", "read-only txn", "stream", "watch")
 WRITES = ("put", "txn", "batch")
+JSON_PATHS = {Kind.RANGE: "kv/range", Kind.PUT: "kv/put", Kind.TXN: "kv/txn", Kind.WATCH: "watch"}
 
 
 class Request(NamedTuple):
@@ -127,7 +128,7 @@ def count_keys(kind: Kind, body: bytes) -> int:
 
 
 class NativeClient:
-    """Each client's `send` yields the number of keys in each part of the response."""
+    """Like the other clients, its `send` yields the number of keys in each part of the response."""
 
     async def connect(self, node: Node, stack: AsyncExitStack) -> None:
         self.reader, self.writer = await asyncio.open_connection("127.0.0.1", node.zmq_port)
@@ -158,7 +159,6 @@ class NativeClient:
                     if header.opcode == Opcode.RESPONSES:
                         for number, *response in native.decode_responses(message, header.items):
                             self.responses[number].put_nowait(response)
-                    del message
         except (OSError, EOFError) as error:
             text = "disconnected" if isinstance(error, EOFError) else str(error)
             for queue in self.responses.values():
@@ -204,7 +204,6 @@ class GrpcClient:
 
 
 class JsonClient:
-    PATHS = {Kind.RANGE: "kv/range", Kind.PUT: "kv/put", Kind.TXN: "kv/txn", Kind.WATCH: "watch"}
     KEY = b'"key":"' + base64.b64encode(b"stored")
 
     async def connect(self, node: Node, stack: AsyncExitStack) -> None:
@@ -217,7 +216,7 @@ class JsonClient:
             try:
                 body = json_format.MessageToJson(request.message).encode()
                 headers = [("Host", "node"), ("Content-Length", str(len(body)))]
-                target = f"/v3/{self.PATHS[request.kind]}"
+                target = f"/v3/{JSON_PATHS[request.kind]}"
                 http = h11.Connection(h11.CLIENT)
                 writer.write(http.send(h11.Request(method="POST", target=target, headers=headers)))
                 writer.write(http.send(h11.Data(body)))

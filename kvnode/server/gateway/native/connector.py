@@ -52,8 +52,8 @@ class RouterConnector:
             try:
                 unix.connect(self.path)
             except (FileNotFoundError, ConnectionRefusedError, PermissionError) as error:
-                name_in_folder = os.path.basename(self.path)
-                self.on_unreachable(f"it can't reach run/{name_in_folder}: {error.strerror}")
+                file_name = os.path.basename(self.path)
+                self.on_unreachable(f"it can't reach run/{file_name}: {error.strerror}")
                 raise
             on_error.pop_all()
         return _create_transports(self.sockets.add(name, peer), tcp, unix)
