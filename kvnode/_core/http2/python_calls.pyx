@@ -336,7 +336,7 @@ cdef class LocalCall(LocalClient):
             self.streams.take_output(stream, chunk, len(chunk))
             self.chunks.append(chunk)
             self.holder.add(len(chunk))
-            too_large = self.left > <size_t> self.streams.accounts.limits.client
+            too_large = self.left > <size_t> self.streams.accounts.limits.client + stream.queued
             if too_large and not stream.route.server_streams:
                 # Python would decode it in one turn, into several times its size.
                 report_refused_call("its JSON response is too large: raise --max-client-bytes")
