@@ -65,6 +65,10 @@ class Reply(Caller):
         """The client's certificate name or address (base/connections/authors)."""
         return self.client[1]
 
+    @property
+    def user_agent(self) -> str:
+        return str(self.call.metadata.get("user-agent", ""))
+
     def listen(self, rpc: Rpc, handler: Handler) -> None:
         """Run `handler(request, reply)` for each message of the client."""
 

@@ -106,6 +106,10 @@ class NativeReply(Reply):
         self.client = client
         self._peer = peer
 
+    @property
+    def user_agent(self) -> str:
+        return ""
+
     def peer(self) -> SocketAddress:
         return self._peer()
 

@@ -77,7 +77,6 @@ class RaftConfig:
     window_bytes_max: int = 16 * MIB
     uncommitted_bytes_max: int = 256 * MIB
     tail_bytes_max: int = 64 * MIB  # durable entries kept in memory for followers
-    learner_lag_max: int = 1000  # entries that a learner may lack when it is promoted
     reads_waiting_max: int = 64 * KIB
 
     def validate(self) -> None:

@@ -18,13 +18,12 @@ R1, R3 and R5 are invariants in `state`. A member in *quarantine* has a corrupt 
 neither campaigns nor votes.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
 from kvnode.base.integer_types import MemberID, Term
 from kvnode.raft import replication, transitions, types
 from kvnode.raft.events import Cause
-from kvnode.raft.progress import SNAPSHOT
 from kvnode.raft.quorum import VoteResult, majority_value, tally
 from kvnode.raft.state import RaftState
 from kvnode.raft.types import CANDIDATE, FOLLOWER, LEADER, NO_MEMBER, PRE_CANDIDATE, Message
@@ -253,30 +252,11 @@ def _campaign_staggered(r: RaftState, without: MemberID, after_ticks: int = 0) -
         maybe_campaign(r)
 
 
-def maybe_successor(r: RaftState, excluded: Collection[int] = ()) -> MemberID | None:
-    """Return the voter with the longest log among those that could take over from this leader.
-
-    A voter can't if it is silent, in quarantine, waiting for a snapshot, or in `excluded`.
-    Just after a quorum check, none has responded yet. Those that passed the check will do then.
-    """
-    eligible = [
-        member
-        for member, progress in sorted(r.progress.items())
-        if member in r.configuration.voters
-        and member not in r.quarantined_peers
-        and member not in excluded
-        and (progress.recent_active or not progress.silent_checks)
-        and progress.state != SNAPSHOT
-    ]
-    responding = [member for member in eligible if r.progress[member].recent_active]
-    return max(responding or eligible, key=lambda member: r.progress[member].match, default=None)
-
-
 def give_up_leadership(r: RaftState, cause: Cause) -> None:
-    """Step down now, and ask the successor to take over."""
+    """Step down now, and ask the best successor to take over."""
     r.add_event(cause)
-    if successor := maybe_successor(r):
-        r.send_to(successor, types.TIMEOUT_NOW)
+    if successors := r.successors():
+        r.send_to(successors[0], types.TIMEOUT_NOW)
     transitions.become_follower(r, r.term, NO_MEMBER)
 
 

@@ -33,10 +33,6 @@ class ConfigurationRefusedError(ProposalRefusedError):
     """The configuration change is not possible now. The message gives the reason."""
 
 
-class LearnerNotReadyError(ConfigurationRefusedError):
-    """The learner is not caught up with the leader, so it can't become a voter yet."""
-
-
 class MessageError(PeerError):
     """A peer's message violates the protocol and was ignored."""
 

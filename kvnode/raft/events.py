@@ -38,6 +38,7 @@ class Cause(Enum):
     STOPPING = "transferring leadership to {}: this member is shutting down"
     LEAVING = "transferring leadership to {}: this member is being removed"
     DISK_FULL = "transferring leadership to {}: this member's disk is full"
+    APPLIER_STALLED = "transferring leadership to {}: this member's applier is stalled"
     CORRUPT = "transferring leadership to {}: this member's database is corrupt"
     TRANSFER_TIMED_OUT = "the leadership transfer to {} has timed out"
 

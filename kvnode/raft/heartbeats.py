@@ -22,6 +22,7 @@ def on_heartbeat_response(r: RaftState, message: Message) -> None:
     """Mark the follower as active, and resend what may have been lost."""
     progress = r.progress[message.sender]
     progress.on_response(message.commit)
+    progress.is_stalled = message.reject
     if message.index > progress.match:
         _raise_match(r, message, progress)
     if progress.start_loss_check(r.now, r.log.last_index):
@@ -72,6 +73,7 @@ def on_heartbeat(r: RaftState, message: Message) -> None:
             r.term,
             index,
             commit=r.durable_commit,
+            reject=r.muted,
             context=message.context,
         )
     )

@@ -16,15 +16,9 @@ must have the commit on its disk before the other learns of it, because the othe
   - That voter neither sends nor applies the commit until it is durable (`must_sync_commit`).
 """
 
-from kvnode.base.integer_types import Index, MemberID, Term
-from kvnode.raft.configuration import (
-    Change,
-    ChangeType,
-    ConfigurationChange,
-    apply_change,
-)
-from kvnode.raft.errors import ConfigurationRefusedError, LearnerNotReadyError
-from kvnode.raft.progress import SNAPSHOT
+from kvnode.base.integer_types import Index, Term
+from kvnode.raft.configuration import Change, ConfigurationChange, apply_change
+from kvnode.raft.errors import ConfigurationRefusedError
 from kvnode.raft.state import RaftState
 
 
@@ -39,18 +33,7 @@ def propose(r: RaftState, change: Change, context: bytes) -> tuple[Index, Term]:
         raise ConfigurationRefusedError("the leader has not committed an entry of its term yet")
     content = ConfigurationChange((change,), context)
     apply_change(r.configuration, content)  # raises if the change is not possible
-    if change.type == ChangeType.PROMOTE:
-        _check_caught_up(r, change.member)
     assert not r.log.changes, "R6: two changes in flight"
     index = r.log.append_change(r.term, content)
     r.pending_configuration_index = index
     return index, r.term
-
-
-def _check_caught_up(r: RaftState, member: MemberID) -> None:
-    progress = r.progress[member]
-    lag = r.log.last_index - progress.match
-    if not progress.recent_active or progress.state == SNAPSHOT or progress.match == 0:
-        raise LearnerNotReadyError(f"learner {member} is not in sync with the leader")
-    if lag > r.config.learner_lag_max:
-        raise LearnerNotReadyError(f"learner {member} lacks {lag} entries")

@@ -5,7 +5,7 @@ randomness of its own, and its only I/O is reading the log storage. Messages ent
 which checks their term and passes them on by role.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from kvnode.base.integer_types import Index, MemberID, Term
@@ -60,7 +60,6 @@ class RaftNode(RaftState):
 
     campaign = election.maybe_campaign
     give_up_leadership = election.give_up_leadership
-    maybe_successor = election.maybe_successor
     report_gone = election.report_gone
     report_reached = election.report_reached
 
@@ -115,9 +114,9 @@ class RaftNode(RaftState):
 
     # What the caller knows about the members.
 
-    def report_quarantined(self, members: Iterable[int]) -> None:
-        """Report which other members are in quarantine. None of them is chosen as a successor."""
-        self.quarantined_peers = set(members)
+    def set_successors(self, successors: Callable[[], Sequence[MemberID]]) -> None:
+        """Set the function that lists the voters that could take over, the best one first."""
+        self.successors = successors
 
     def report_reconnected(self, member: MemberID) -> None:
         """Report that messages to or from a member may be lost, and that new ones will arrive."""
@@ -127,7 +126,11 @@ class RaftNode(RaftState):
             reads.repeat_forwarded(self)
 
     def mute(self, muted: bool) -> None:
-        """Stop or resume a leader's heartbeats and APPENDs. The others replace a muted leader."""
+        """Report whether this member's state machine is stalled.
+
+        A muted leader sends no heartbeats or APPENDs, so the others replace it. A muted follower
+        tells its leader with each response to a heartbeat.
+        """
         self.muted = muted
 
     def set_quarantine(self, in_quarantine: bool) -> None:
@@ -192,7 +195,10 @@ class RaftNode(RaftState):
         return membership.propose(self, change, context)
 
     def transfer_leadership(self, member: MemberID, cause: Cause = Cause.REQUESTED) -> None:
-        """Transfer leadership to a voter. The attempt is abandoned after an election timeout."""
+        """Transfer leadership to a voter. The attempt is abandoned after an election timeout.
+
+        A follower sends TRANSFER_LEADER instead, which the leader's caller has to handle.
+        """
         if self.role != LEADER:
             if self.leader == NO_MEMBER:
                 raise NotLeaderError(self.leader)
@@ -299,7 +305,7 @@ class RaftNode(RaftState):
         """Handle a message from another term. Return whether it should be processed further."""
         kind = message.type
         if message.term == 0:  # only requests to the leader are valid in any term
-            return kind in (PROPOSE, READ_INDEX, TRANSFER_LEADER)
+            return kind in (PROPOSE, READ_INDEX)
         if message.term > NUMBER_MAX:
             raise MessageError(f"term {message.term} is too large")
         if message.term > self.term:
@@ -342,8 +348,6 @@ class RaftNode(RaftState):
         elif kind == PROPOSE:
             for entry in message.entries:
                 self._propose_forwarded(entry)
-        elif kind == TRANSFER_LEADER and message.context in self.configuration.voters:
-            self.transfer_leadership(MemberID(message.context))
 
     def _step_follower(self, message: Message) -> None:
         # Requests meant for the leader are dropped, and their senders retry. If they were

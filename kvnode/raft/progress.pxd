@@ -6,7 +6,7 @@ cdef class Progress:
     cdef public uint64_t match, next, known_commit, pending_snapshot
     cdef public uint64_t sent_commit, acked_round, check_after
     cdef public str state
-    cdef public bint paused, recent_active
+    cdef public bint paused, recent_active, is_stalled
     cdef public Py_ssize_t silent_checks
     cdef public object window
     cdef public Py_ssize_t window_bytes, window_messages_max, window_bytes_max

@@ -35,6 +35,7 @@ class Progress:
         self.pending_snapshot = 0  # index of the snapshot being sent; 0 if not chosen yet
         self.recent_active = True  # it has responded since the last quorum check, or is new
         self.silent_checks = 0  # quorum checks in a row without a response
+        self.is_stalled = False  # it has reported that it can't apply entries
         self.sent_commit = 0  # the last commit index sent to it
         self.known_commit = 0  # the commit index that it has reported
         self.acked_round = 0  # the newest read round that it has responded to

@@ -24,7 +24,7 @@ cdef class RaftState:
     cdef public uint64_t id, term, vote, leader, transferee, pending_configuration_index
     cdef public Py_ssize_t election_elapsed, heartbeat_elapsed, random_election_ticks
     cdef public bint sole, removed, in_quarantine, leader_exited, muted
-    cdef public object config, configuration, role, quarantined_peers, ignored_pre_vote
+    cdef public object config, configuration, role, successors, ignored_pre_vote
     cdef public uint64_t durable_term, durable_vote, durable_commit, sole_since
     cdef public uint64_t configuration_index, term_first_index, now, ready_number
     cdef public Py_ssize_t uncommitted_bytes, forwarding_bytes

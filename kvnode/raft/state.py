@@ -16,6 +16,7 @@ Invariants, asserted in `transitions` or in the module named:
 """
 
 from collections import deque
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -96,7 +97,7 @@ class RaftState:
         self.sole_since = Index(0)  # the change with which this leader removed the last other voter
         self.removed = False  # a configuration change removed this member
         self.in_quarantine = False  # see `RaftNode.set_quarantine`
-        self.quarantined_peers: set[int] = set()  # see `RaftNode.report_quarantined`
+        self.successors: Callable[[], Sequence[MemberID]] = tuple  # see `RaftNode.set_successors`
 
         # Time and elections.
         self.now = 0  # ticks since the start

@@ -131,7 +131,8 @@ class Message:
     HEARTBEAT            commit, commit_term: a committed entry that the follower has acknowledged;
                          context: the read round
     HEARTBEAT_RESPONSE   index: the last entry that is committed and durable; commit: the durable
-                         commit index; context: the read round
+                         commit index; context: the read round; reject: the sender's state machine
+                         is stalled (a member of 0.8 neither sets nor reads it)
     VOTE, PRE_VOTE       index, log_term: the candidate's last entry; term: the election's term;
                          commit, commit_term: a committed entry
     *VOTE_RESPONSE       with reject, commit and commit_term as above
@@ -141,7 +142,8 @@ class Message:
     READ_INDEX           context: the sender's batch number; log_term: its term; term is 0
     READ_INDEX_RESPONSE  index: the read index; context: the batch number; commit, commit_term: the
                          entry at the read index
-    TRANSFER_LEADER      context: the member that should lead; term is 0
+    TRANSFER_LEADER      the leader is about to be removed; context: the successor, which only a
+                         leader of 0.8 reads; term is 0
     """
 
     type: int

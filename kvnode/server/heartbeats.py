@@ -1,14 +1,18 @@
-"""Detects a process of the node that is alive but makes no progress.
+"""Says whether a process of the node makes progress. Each caller of `silence` has its own limit.
 
-Each process stores the time in shared memory from its main loop. The supervisor logs the processes
-that have stopped doing so, and withholds systemd's watchdog message. The gateways report them in
-/metrics and /livez. Nothing here kills a process: that is for the service manager to decide.
+Each process has a record in the shared counters, in microseconds:
+
+    HEARTBEAT  when its main loop last ran. A timer stores it, and the applier does in each turn.
+    ACTIVITY   when the kernel was last seen to run it without a heartbeat (`observe`).
+    BLOCKED    for how long neither has been progress: it waits for a thread, or keeps crashing.
+
+The supervisor logs the silent processes, and withholds systemd's watchdog message. The gateways
+report them in /metrics and /livez. Nothing here kills a process: that is for the service manager.
 
 Invariants:
-  1. A process is not judged before it is ready for the first time, because opening its files may
+  1. A process is not reported before it is ready for the first time, because opening its files may
      take long.
-  2. A process sends its first heartbeat only after one interval. So one that is killed right after
-     each start counts as making no progress.
+  2. A process that is killed right after each start makes no progress.
   3. The applier needs no heartbeat while it works on a long entry (base/system/thread_activity).
      A restart would only begin that entry again.
 """
@@ -16,40 +20,72 @@ Invariants:
 from __future__ import annotations
 
 import logging
-import mmap
-import time
-from collections.abc import Callable, Iterable
+import os
+from collections import defaultdict
+from collections.abc import Callable
+from math import inf
 
+from kvnode._core.shared.counters import APPLIER_HEARTBEAT, PROGRESS_SLOTS, SharedCounters
 from kvnode.base.limits import HUNG_SECONDS, STALLED_SECONDS
-from kvnode.base.system.thread_activity import ActivityMonitor
+from kvnode.base.system.clock import monotonic_us
+from kvnode.base.system.system_calls import memfd_create
+from kvnode.base.system.thread_activity import Activity, ActivityMonitor, read_process_activity
 
 log = logging.getLogger("supervisor")
 
 INTERVAL_SECONDS = 2.0
-_NOT_JUDGED = 0.0  # in place of a time; new shared memory is filled with it
+_HEARTBEAT, _ACTIVITY, _BLOCKED = range(3)  # a heartbeat of 0 means that it is not ready yet
 
 Later = Callable[[float, Callable[[], None]], object]
 
 
 class Heartbeats:
-    """The last heartbeat of each process, by its title. Create it before forking."""
+    """The progress of each process, by its title. Without a node's `counters`, it has its own."""
 
-    def __init__(self, titles: Iterable[str] = (), interval: float = INTERVAL_SECONDS) -> None:
-        self.slots = {title: slot for slot, title in enumerate(titles)}
+    def __init__(
+        self,
+        counters: SharedCounters | None = None,
+        gateways: int = 0,
+        interval: float = INTERVAL_SECONDS,
+        clock_us: Callable[[], int] = monotonic_us,
+    ) -> None:
+        if counters is None:
+            fd = memfd_create("kvnode-counters")
+            counters = SharedCounters(f"fd:{fd}", create=True)
+            os.close(fd)
+        self.counters = counters
         self.interval = interval
-        self.times = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("d")
-        # When the supervisor last saw the applier run without a heartbeat (invariant 3).
-        self.busy_times = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("d")
-        self.activity = ActivityMonitor()
+        self.clock_us = clock_us
+        titles = ["applier", "consensus", "supervisor", "relay"]
+        titles += [f"gateway-{number}" for number in range(gateways)]
+        self.records = {
+            title: APPLIER_HEARTBEAT + number * PROGRESS_SLOTS
+            for number, title in enumerate(titles)
+        }
+        self.running: dict[str, ActivityMonitor] = defaultdict(ActivityMonitor)
+        # A start may use any thread, and take any time.
+        self.starting: dict[str, ActivityMonitor] = defaultdict(
+            lambda: ActivityMonitor(read_process_activity, busy_seconds_max=inf)
+        )
         self.reported: set[str] = set()
 
-    def beat(self, title: str, seconds_ago: float = 0.0) -> None:
-        self.times[self.slots[title]] = time.monotonic() - seconds_ago
+    def _get(self, title: str, field: int) -> float:
+        return self.counters.get(self.records[title] + field) / 1e6
+
+    def _set(self, title: str, field: int, seconds: float) -> None:
+        self.counters.set(self.records[title] + field, int(seconds * 1e6))
+
+    def _ran_at(self, title: str) -> float:
+        return max(self._get(title, _HEARTBEAT), self._get(title, _ACTIVITY))
+
+    def beat(self, title: str, blocked_seconds: float = 0.0) -> None:
+        self._set(title, _HEARTBEAT, self.clock_us() / 1e6)
+        self._set(title, _BLOCKED, blocked_seconds)
 
     def keep_beating(
         self, title: str, later: Later, blocked_seconds: Callable[[], float] = lambda: 0.0
     ) -> None:
-        """Sends a heartbeat in each interval, for as long as the process's loop runs.
+        """Sends a heartbeat after each interval, for as long as the process's loop runs.
 
         later: schedules a callback after some seconds, on that loop.
         blocked_seconds: how long the process has been waiting for one of its threads.
@@ -61,32 +97,41 @@ class Heartbeats:
 
         later(self.interval, on_timer)
 
-    def check_applier(self, pid: int) -> None:
-        """Counts the applier's activity as a heartbeat, if its own is late. Call it regularly."""
-        slot = self.slots["applier"]
-        now = time.monotonic()
-        beat_at = self.times[slot]
-        if beat_at != _NOT_JUDGED and beat_at < now - self.interval:
-            self.busy_times[slot] = self.activity.last_progress(pid, beat_at, now)
+    def observe(self, title: str, pid: int) -> Activity:
+        """Records whether the kernel has run a process since the last call. Returns the reading."""
+        beat_at = self._get(title, _HEARTBEAT)
+        monitor = (self.running if beat_at else self.starting)[title]
+        active_at = monitor.last_progress(pid, beat_at, self.clock_us() / 1e6)
+        if active_at > self._ran_at(title):
+            self._set(title, _ACTIVITY, active_at)
+        return monitor.latest
+
+    def on_death(self, title: str, started_at: float) -> None:
+        """Takes back the progress of a process that has died right after its start."""
+        if self.clock_us() / 1e6 < started_at + self.interval:
+            ran_seconds = max(0.0, self._ran_at(title) - started_at)
+            self._set(title, _BLOCKED, self._get(title, _BLOCKED) + ran_seconds)
 
     def expect(self, title: str) -> None:
-        """Starts to judge a process, unless that has started already."""
-        if self.times[self.slots[title]] == _NOT_JUDGED:
+        """Starts to report a process, unless that has started already."""
+        if not self._get(title, _HEARTBEAT):
             self.beat(title)
 
     def excuse(self, title: str) -> None:
-        """Stops judging a process until its next heartbeat."""
-        self.times[self.slots[title]] = _NOT_JUDGED
+        """Stops reporting a process until its next heartbeat."""
+        self._set(title, _HEARTBEAT, 0)
+        self._set(title, _BLOCKED, 0)
+
+    def silence(self, title: str) -> float:
+        """Returns the seconds for which a process has made no progress."""
+        ran_at = self._ran_at(title)  # first, so that it is not later than the clock
+        return self.clock_us() / 1e6 - ran_at + self._get(title, _BLOCKED)
 
     def silences(self) -> dict[str, float]:
-        """Returns the seconds since the last heartbeat of each process that is being judged."""
-        times = {
-            title: max(self.times[slot], self.busy_times[slot])
-            for title, slot in self.slots.items()
-            if self.times[slot] != _NOT_JUDGED
+        """Returns the `silence` of each process that is reported (invariant 1)."""
+        return {
+            title: self.silence(title) for title in self.records if self._get(title, _HEARTBEAT)
         }
-        now = time.monotonic()
-        return {title: now - last for title, last in times.items()}
 
     def is_any_overdue(self) -> bool:
         """Returns whether a process has missed a heartbeat. That is long before it is logged."""

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from kvnode._core.shared.counters import WAL_DISK_PRESSURE
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode.base.system.thread_activity import Activity, ActivityMonitor
 from kvnode.base.versions import FORMAT
 from kvnode.raft.node import RaftNode
 from kvnode.raft.ready import Ready
@@ -140,7 +139,6 @@ class ConsensusIO:
         self.disk = member.disk
         self.random = MemberRandom(f"{member.sim.world.seed}/{member.id}/{member.starts}")
         self.random.member = member
-        self.activity = ActivityMonitor(lambda _: Activity())  # a simulated turn takes no time
 
     def wall_us(self) -> int:
         """A change of leader sets this clock back by a little or by much, or forward."""

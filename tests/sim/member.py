@@ -27,6 +27,7 @@ from kvnode.base import failpoint
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.integer_types import MemberID
 from kvnode.base.system.system_calls import memfd_create
+from kvnode.base.system.thread_activity import Activity
 from kvnode.base.trees import TREE_LEASES
 from kvnode.config.node_config import Config
 from kvnode.net.frames import ProcessHello
@@ -36,6 +37,7 @@ from kvnode.raft.node import RaftNode
 from kvnode.server.consensus import startup
 from kvnode.server.consensus.consensus import Consensus, create_consensus
 from kvnode.server.consensus.leases import expiry
+from kvnode.server.heartbeats import Heartbeats
 from kvnode.server.process import EXIT_REMOVED, InitialMember, NodeLayout, ProcessContext
 from kvnode.storage.quarantine import QuarantineFile
 from kvnode.storage.wal.disk import NoSpaceError
@@ -75,6 +77,7 @@ class Member:
     server: Server
     observer: View
     counters: SharedCounters
+    heartbeats: Heartbeats
     layout: NodeLayout
 
     def __init__(
@@ -290,6 +293,9 @@ class Member:
         self.layout = NodeLayout("", "", counters_fd)
         self.resources.callback(self.layout.memtables.close)
         self.counters = SharedCounters(self.layout.counters, create=True)
+        self.heartbeats = Heartbeats(self.counters, self.gateway_count, clock_us=self.own_clock)
+        for monitors in (self.heartbeats.running, self.heartbeats.starting):
+            monitors["applier"].read = lambda _: Activity()  # a simulated turn takes no time
         self.observer = View(self, number=0)
 
     def close(self) -> None:
@@ -330,6 +336,7 @@ class Member:
             {},
             {},
             ["kvnode"],
+            heartbeats=self.heartbeats,
             starts=self.history,
         )
 

@@ -108,7 +108,6 @@ class Simulation:
             "window_messages_max": random.choice([2, 256]),
             "tail_bytes_max": random.choice([0, 4000, 1 << 26]),
             "check_quorum": random.random() < 0.9,
-            "learner_lag_max": 50,
             **options,
         }
         self.gateway_incarnations = itertools.count(1 << 40)

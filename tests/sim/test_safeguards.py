@@ -35,7 +35,7 @@ def block_applier(member: Member, is_busy: bool, waits_for_disk: bool = False) -
     """Stops the applier's turns, and decides what the kernel says about it."""
     steps = count(0, is_busy)
     member.applier.frozen = True
-    member.consensus.stall_monitor.activity.read = lambda _: Activity(next(steps), waits_for_disk)
+    member.heartbeats.running["applier"].read = lambda _: Activity(next(steps), waits_for_disk)
 
 
 def serves_clients(member: Member) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from kvnode.api.calls import Reply
+from kvnode.api.calls import Handler, Reply
 from kvnode.api.errors import refusal
 from kvnode.api.node import NodeInterface
 from kvnode.base.codes import Code
@@ -43,6 +43,11 @@ def shared_fields(node: NodeInterface, native: bool = False) -> dict[str, Any]:
     return {"header": header, "members": [fields_of(row, native) for row in node.members()]}
 
 
+def responder(node: NodeInterface, response: Handler) -> Handler:
+    """Return a function that builds a `response` with only the shared fields."""
+    return lambda _: response(**shared_fields(node))
+
+
 def check_urls(urls: Sequence[str]) -> tuple[str, ...]:
     """Return the peer URLs sorted. Raises Refused if there are none or one is invalid."""
     try:
@@ -62,6 +67,25 @@ def change_author(node: NodeInterface, reply: Reply) -> bytes:
         if auth_enabled and (name := node.users.name_of(reply.user)):
             return USER + name.encode()
     return reply.author or UNKNOWN
+
+
+def request_change(
+    node: NodeInterface, reply: Reply, op: MemberOp, member: int, row: Member | None, then: Handler
+) -> None:
+    """Request a change, and respond with `then(the member's id)` or with the leader's refusal.
+
+    The refusal's detail names the unhealthy members. But etcd's clients recognize an error by its
+    whole text, so they get only that. They are built on gRPC's libraries, such as `grpc-go`.
+    """
+    needs_etcd_text = "grpc-" in reply.user_agent
+
+    def done(code: int, result: int | bytes) -> None:
+        if code != Code.OK and isinstance(result, bytes) and not needs_etcd_text:
+            reply.settle(code, result)
+        else:
+            reply.then(then)(code, result)
+
+    node.change_member(op, member, row, done, change_author(node, reply))
 
 
 def member_list(
@@ -91,15 +115,13 @@ def member_add(node: NodeInterface, request: rpcpb.MemberAddRequest, reply: Repl
         fields["members"] = sorted([*others, added], key=lambda entry: entry["ID"])
         return rpcpb.MemberAddResponse(member=added, **fields)
 
-    node.change_member(MemberOp.ADD, row.id, row, reply.then(respond), change_author(node, reply))
+    request_change(node, reply, MemberOp.ADD, row.id, row, respond)
 
 
 def member_remove(node: NodeInterface, request: rpcpb.MemberRemoveRequest, reply: Reply) -> None:
     """Remove a member. It exits when it learns of its removal."""
-    done = reply.then(lambda _: rpcpb.MemberRemoveResponse(**shared_fields(node)))
-    node.change_member(
-        MemberOp.REMOVE, request.ID, row=None, done=done, author=change_author(node, reply)
-    )
+    respond = responder(node, rpcpb.MemberRemoveResponse)
+    request_change(node, reply, MemberOp.REMOVE, request.ID, None, respond)
 
 
 def member_update(node: NodeInterface, request: rpcpb.MemberUpdateRequest, reply: Reply) -> None:
@@ -107,13 +129,11 @@ def member_update(node: NodeInterface, request: rpcpb.MemberUpdateRequest, reply
     row = Member(id=request.ID, name="", peer_urls=check_urls(request.peerURLs))
     if not row.id:
         raise refusal(Code.MEMBER_NOT_FOUND)
-    done = reply.then(lambda _: rpcpb.MemberUpdateResponse(**shared_fields(node)))
-    node.change_member(MemberOp.UPDATE, row.id, row, done, change_author(node, reply))
+    respond = responder(node, rpcpb.MemberUpdateResponse)
+    request_change(node, reply, MemberOp.UPDATE, row.id, row, respond)
 
 
 def member_promote(node: NodeInterface, request: rpcpb.MemberPromoteRequest, reply: Reply) -> None:
     """Turn a learner that has caught up into a voter."""
-    done = reply.then(lambda _: rpcpb.MemberPromoteResponse(**shared_fields(node)))
-    node.change_member(
-        MemberOp.PROMOTE, request.ID, row=None, done=done, author=change_author(node, reply)
-    )
+    respond = responder(node, rpcpb.MemberPromoteResponse)
+    request_change(node, reply, MemberOp.PROMOTE, request.ID, None, respond)

@@ -12,7 +12,10 @@ from __future__ import annotations
 
 import mmap
 import re
+import threading
+import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from math import inf
 from pathlib import Path
 from typing import NamedTuple
@@ -59,11 +62,31 @@ def read_activity(thread: int) -> Activity:
     return Activity(steps, waits_for_disk=state == b"D", is_asleep=state == b"S")
 
 
+def read_process_activity(pid: int) -> Activity:
+    """Returns the activity of all threads of a process. It grows if /proc shows none.
+
+    The calling thread and those of libzmq are left out, because they also run in a hung process.
+    """
+    steps = 0
+    with suppress(OSError):  # The process or a thread has just ended.
+        for folder in Path(f"/proc/{pid}/task").iterdir():
+            thread = int(folder.name)
+            name = (folder / "comm").read_bytes()
+            if not name.startswith(b"ZMQbg") and thread != threading.get_native_id():
+                steps += read_activity(thread).steps
+    return Activity(steps or time.monotonic_ns())
+
+
 class ActivityMonitor:
     """Follows a thread between its own reports of progress. `latest` is the last reading."""
 
-    def __init__(self, read: Callable[[int], Activity] = read_activity) -> None:
+    def __init__(
+        self,
+        read: Callable[[int], Activity] = read_activity,
+        busy_seconds_max: float = BUSY_SECONDS_MAX,
+    ) -> None:
         self.read = read
+        self.busy_seconds_max = busy_seconds_max
         self.latest = Activity()
         self._watched: tuple[int, float] | None = None
         self._active_at = 0.0
@@ -82,6 +105,6 @@ class ActivityMonitor:
         if self._watched != (thread, reported_at):
             self._watched = (thread, reported_at)
             self._active_at = reported_at
-        elif has_worked and now - reported_at < BUSY_SECONDS_MAX:
+        elif has_worked and now - reported_at < self.busy_seconds_max:
             self._active_at = now
         return self._active_at

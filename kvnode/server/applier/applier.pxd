@@ -10,7 +10,7 @@ from kvnode.server.applier.write_window cimport WriteWindow
 from kvnode.storage.flusher cimport Flusher
 
 cdef dict armed
-cdef int APPLIED, APPLIER_LIVENESS, APPLYING, AUTH_EPOCH, DB_DISK_PRESSURE, WAITING, WRITE_WINDOW
+cdef int APPLIED, APPLIER_HEARTBEAT, APPLYING, AUTH_EPOCH, DB_DISK_PRESSURE, WAITING, WRITE_WINDOW
 cdef object _HEAD, _encode_head, _RESULTS, count_applied
 cdef int _FEED, SMALL_BYTES, REPORT_BYTES, CATCH_UP_FACTOR
 

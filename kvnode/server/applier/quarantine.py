@@ -30,7 +30,6 @@ from typing import NoReturn
 
 from kvnode._core.shared.counters import (
     APPLIED,
-    APPLIER_LIVENESS,
     CORRUPTION,
     GENERATION,
     QUARANTINE,
@@ -56,7 +55,6 @@ from kvnode.storage.quarantine import QuarantineFile
 
 log = logging.getLogger("applier")
 
-LIVENESS_SECONDS = 0.1
 RETRY_SECONDS = 0.2
 _CONSEQUENCE = "it serves no requests until another member's snapshot has replaced its database"
 
@@ -117,7 +115,10 @@ class QuarantinedApplier:
         self.server = io.listen()
         loop.add_source(self.server, self.on_gateways)
         self.consensus = ConsensusLink(loop, io.connect, self.on_connect, self.on_consensus)
-        loop.every(LIVENESS_SECONDS, lambda: counters.set(APPLIER_LIVENESS, loop.clock_us()))
+
+    def blocked_seconds(self) -> float:
+        """Returns 0, because this applier waits for no flush."""
+        return 0.0
 
     def on_connect(self) -> None:
         """Reports the quarantine and the last known member table to consensus."""

@@ -10,7 +10,7 @@ from kvnode.server.consensus.entry_path cimport EntryPath
 from kvnode.server.consensus.member_links cimport MemberLinks
 from kvnode.server.consensus.proposals cimport Proposals
 
-cdef int APPEND, PROPOSE, SNAPSHOT, _PROPOSE_FRAME, _READ_INDEX
+cdef int APPEND, PROPOSE, SNAPSHOT, TRANSFER_LEADER, _PROPOSE_FRAME, _READ_INDEX
 cdef object LEADER, _READ_INDEX_OK, _decode_read_index, _encode_read_index_ok, decode_message
 
 cdef class Consensus:
@@ -22,7 +22,7 @@ cdef class Consensus:
     cdef public double widen_at
     cdef public object member, loop, server, wal, counters, gateways, leader, quota
     cdef public object applier, leadership_transfer, disk, stall_monitor, retention, leases
-    cdef public object stale_copy_guard, election_log
+    cdef public object stale_copy_guard, election_log, health
     cdef public object incoming_snapshots, outgoing_snapshots
     cdef public object upgrade, membership, member_requests, integrity, load_queries
     cdef public object ticks, ticks_per_heartbeat

@@ -21,6 +21,7 @@ WARNINGS = {
     Cause.QUARANTINED,
     Cause.DISK_STALLED,
     Cause.DISK_FULL,
+    Cause.APPLIER_STALLED,
     Cause.CORRUPT,
     Cause.TRANSFER_TIMED_OUT,
 }

@@ -20,7 +20,6 @@ from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import random_u64, wall_us
-from kvnode.base.system.thread_activity import ActivityMonitor
 from kvnode.net.frames import QUARANTINED, Frame, ProcessHello, ProcessRole
 from kvnode.net.link import Endpoint, LinkMessage
 from kvnode.net.peers.peer_endpoints import PeerEndpoints
@@ -88,7 +87,6 @@ class ConsensusIO:
         self.disk: Disk = RealDisk()  # of the WAL
         self.random = random.Random(random_u64())
         self.wall_us = wall_us
-        self.activity = ActivityMonitor()  # of the applier
 
     def space(self) -> DiskSpace:
         """Return the monitor of free space on the WAL's disk."""

@@ -19,11 +19,10 @@ import signal
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from contextlib import contextmanager
 
 from kvnode.base.limits import HUNG_SECONDS, QUORUM_WAIT_SECONDS
-from kvnode.base.system.thread_activity import read_activity
+from kvnode.server.heartbeats import Heartbeats
 from kvnode.server.supervisor.service_manager import ServiceManager
 from kvnode.server.supervisor.stack_log import REQUEST_SIGNAL
 
@@ -37,46 +36,23 @@ os.register_at_fork(
 )
 
 
-def steps_by_thread(pid: int) -> dict[int, int]:
-    """Returns the `Activity.steps` of each thread of a process, by the thread's id.
-
-    That number grows whenever the thread runs. The calling thread and those of libzmq are left out,
-    because they also run in a process that hangs.
-    """
-    steps = {}
-    with suppress(OSError):  # The process or a thread has just ended.
-        for folder in Path(f"/proc/{pid}/task").iterdir():
-            thread = int(folder.name)
-            name = (folder / "comm").read_bytes()
-            if not name.startswith(b"ZMQbg") and thread != threading.get_native_id():
-                steps[thread] = read_activity(thread).steps
-    return steps
-
-
 class StartMonitor:
-    """The progress of each process, by its title. Check each one every `interval` seconds."""
+    """Counts the checks without progress. Check each process once in the heartbeats' interval."""
 
-    def __init__(self, interval: float) -> None:
-        self.interval = interval
-        self.activities: dict[str, dict[int, int]] = {}
+    def __init__(self, heartbeats: Heartbeats) -> None:
+        self.heartbeats = heartbeats
         self.idle_checks: dict[str, int] = {}
-
-    def poll_progress(self, title: str, pid: int) -> bool:
-        """Returns whether the process has run since the last call. A restart does not count."""
-        before = self.activities.get(title, {})
-        now = self.activities[title] = steps_by_thread(pid)
-        # The main thread's id is the pid, so a new process is not in `before`. Otherwise a crash
-        # loop would count as progress.
-        return not any(now.values()) or (pid in before and now != before)
 
     def excuse(self, title: str) -> None:
         """Forgets a lack of progress that no restart of the node would cure, as on a full disk."""
         self.idle_checks.pop(title, None)
 
-    def count_check(self, title: str, has_progressed: bool) -> bool:
+    def count_check(self, title: str) -> bool:
         """Counts one check. Returns True, and logs why, if the node must stop."""
+        interval = self.heartbeats.interval
+        has_progressed = self.heartbeats.silence(title) < 2 * interval
         self.idle_checks[title] = 0 if has_progressed else self.idle_checks.get(title, 0) + 1
-        if self.idle_checks[title] * self.interval < HUNG_SECONDS:
+        if self.idle_checks[title] * interval < HUNG_SECONDS:
             return False
         log.critical(
             f"the node stops: its start has made no progress for {HUNG_SECONDS:g} s. A process is "
@@ -93,12 +69,13 @@ def monitor_own_start(manager: ServiceManager, waits_for_members: bool) -> Itera
     waits_for_members: whether the block may wait for other members without a limit.
     """
     done = threading.Event()
-    monitor = StartMonitor(manager.interval)
+    heartbeats = Heartbeats(interval=manager.interval)  # the node has no counters yet
+    monitor = StartMonitor(heartbeats)
     begun = time.monotonic()
 
     def check() -> None:
-        has_progressed = monitor.poll_progress("supervisor", os.getpid())
-        must_stop = monitor.count_check("supervisor", has_progressed)
+        heartbeats.observe("supervisor", os.getpid())
+        must_stop = monitor.count_check("supervisor")
         if must_stop:
             signal.raise_signal(REQUEST_SIGNAL)  # logs the stacks, which show where it hangs
             os._exit(1)
@@ -108,7 +85,7 @@ def monitor_own_start(manager: ServiceManager, waits_for_members: bool) -> Itera
         manager.report_alive()
 
     def keep_checking() -> None:
-        while not done.wait(monitor.interval):
+        while not done.wait(manager.interval):
             with _checking:
                 check()
 

@@ -15,7 +15,7 @@ import pytest
 
 from kvnode.base.limits import HUNG_SECONDS
 from kvnode.client.client import Client
-from kvnode.server.heartbeats import INTERVAL_SECONDS
+from kvnode.server.heartbeats import INTERVAL_SECONDS, Heartbeats
 from kvnode.server.supervisor.start_monitor import StartMonitor
 from kvnode.storage.quarantine import QUARANTINE_FILE, write_quarantine
 from tests.support.servers.cluster import Cluster
@@ -74,18 +74,16 @@ def check_given_up(node: Node, title: str) -> None:
 
 
 def test_only_checks_in_a_row_count() -> None:
-    monitor = StartMonitor(INTERVAL_SECONDS)
+    heartbeats = Heartbeats()
+    monitor = StartMonitor(heartbeats)
+
+    def check(has_progressed: bool) -> bool:
+        heartbeats.beat("applier", blocked_seconds=0 if has_progressed else HUNG_SECONDS)
+        return monitor.count_check("applier")
+
     almost = [False] * (CHECKS - 1)
-    assert not any(
-        monitor.count_check("applier", progress) for progress in [*almost, True, *almost]
-    )
-    assert monitor.count_check("applier", False)
-
-
-def test_a_new_process_is_no_progress_and_missing_evidence_is() -> None:
-    monitor, no_pid = StartMonitor(INTERVAL_SECONDS), 2**30
-    assert monitor.poll_progress("applier", no_pid) and monitor.poll_progress("applier", no_pid)
-    assert not monitor.poll_progress("applier", os.getppid())
+    assert not any(map(check, [*almost, True, *almost]))
+    assert check(False)
 
 
 @pytest.mark.slow(seconds=10)

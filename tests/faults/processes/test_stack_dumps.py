@@ -248,8 +248,8 @@ def test_a_dump_is_no_progress_of_a_deadlocked_applier(tmp_path: Path) -> None:
 
 
 def test_a_stall_is_reported_only_when_it_begins() -> None:
-    heartbeats = Heartbeats(["applier"])
-    heartbeats.beat("applier", seconds_ago=2 * STALLED_SECONDS)
+    heartbeats = Heartbeats()
+    heartbeats.beat("applier", blocked_seconds=2 * STALLED_SECONDS)
     assert heartbeats.report() == {"applier"}
     assert heartbeats.report() == set()
 

@@ -73,7 +73,14 @@ class Member:
                 **self.options,  # type: ignore[arg-type]
             )
         )
+        self.node.set_successors(self.successors)
         self.up = True
+
+    def successors(self) -> list[MemberID]:
+        """Stands in for the leader's knowledge of its members' health."""
+        progress, voters = self.node.progress, self.node.configuration.voters
+        others = [voter for voter in sorted(voters) if voter in progress]
+        return sorted(others, key=lambda voter: -progress[voter].match)
 
     def crash(self, durable: int) -> None:
         """Stops the member. The first `durable` pending writes reach the disk unacknowledged."""

@@ -35,7 +35,6 @@ class FaultRun:
             "window_bytes_max": 100,
             "uncommitted_bytes_max": 400,
             "tail_bytes_max": 60,
-            "learner_lag_max": 8,
             "pre_vote": seed % 4 != 0,
             "check_quorum": seed % 8 != 0,
         }

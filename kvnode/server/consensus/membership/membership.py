@@ -26,6 +26,7 @@ from kvnode.server.consensus.membership.notices import NoticeReceiver
 from kvnode.server.consensus.membership.promotion import LearnerPromoter
 from kvnode.server.consensus.membership.requests import MemberRequests
 from kvnode.server.consensus.membership.table import AppliedTable
+from kvnode.server.consensus.safeguards.leadership_transfer import LeadershipTransfer
 from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
 from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
@@ -44,6 +45,7 @@ class Membership:
         gateways: list[Peer],
         send_to_gateways: Callable[[int, bytes], None],
         members: MemberLinks,
+        transfer: LeadershipTransfer,
         stale_copy_guard: StaleCopyGuard,
         upgrade: UpgradeRounds,
         exit_process: Callable[[int], None],
@@ -55,7 +57,7 @@ class Membership:
         self.applied = applied = AppliedTable(context, node, members, stale_copy_guard)
         self.format_in_force = applied.table.format_in_force  # saves each entry a Python call
         self.requests = requests = MemberRequests(
-            context, loop, node, server, members, applied, stale_copy_guard, upgrade
+            context, loop, node, server, members, transfer, applied, stale_copy_guard, upgrade
         )
         self.notices = NoticeReceiver(server, gateways, members, context.heartbeats.is_any_overdue)
         self.joining = JoinHandler(context, node, members, applied, requests)

@@ -1,4 +1,4 @@
-"""Promotes a new member to a voter once it has caught up (--auto-promote).
+"""Promotes a new member to a voter once it has caught up and is healthy (--auto-promote).
 
 A new member starts as a learner, so that it can't endanger the quorum. A member that was explicitly
 added as a learner is not promoted here.
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 
-from kvnode.base.integer_types import MemberID
 from kvnode.net.members import MemberOp
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import LEADER
@@ -20,7 +19,6 @@ from kvnode.server.loop import Loop
 log = logging.getLogger("consensus")
 
 PROMOTE_SECONDS = 0.2  # between two checks of the learners
-JOINING_LAG_MAX = 64  # entries that a learner may lack when it is promoted automatically
 
 
 class LearnerPromoter:
@@ -46,12 +44,8 @@ class LearnerPromoter:
         if self.requests.queue or self.requests.proposer.in_log:
             return
         for row in self.applied.table.members.values():
-            progress = self.node.progress.get(MemberID(row.id))
             is_joining = row.learner and row.promote and row.name  # no name until it has started
-            if not is_joining or progress is None:
-                continue
-            caught_up = progress.match + JOINING_LAG_MAX >= self.node.log.committed
-            if caught_up and self.requests.proposer.is_active(row.id):
+            if is_joining and not self.requests.proposer.obstacles_to_promotion(row.id):
                 log.info(
                     "a learner has caught up and becomes a voter",
                     extra={"fields": {"member": f"{row.id:x}", "name": row.name}},

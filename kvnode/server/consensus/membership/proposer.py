@@ -6,7 +6,9 @@ Pass one request at a time, because each is checked against a table with all ear
 Invariants:
   1. A new member starts as a learner and so can't endanger the quorum, unless --auto-promote is
      off. A member that was explicitly added as a learner is promoted only on request.
-  2. A change that could lose the quorum is refused with etcd's error (--strict-reconfig-check).
+  2. A change that would leave no quorum of healthy voters is refused with etcd's error, whose
+     detail names the others (--strict-reconfig-check). But an unhealthy member can be removed if a
+     quorum of the rest responds.
 """
 
 from __future__ import annotations
@@ -28,15 +30,12 @@ from kvnode.net.frames import MemberChanged
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peers.peer_frames import later_start
 from kvnode.raft.configuration import Change, ChangeType, ConfigurationChange, apply_change
-from kvnode.raft.errors import (
-    ConfigurationRefusedError,
-    LearnerNotReadyError,
-    ProposalRefusedError,
-)
+from kvnode.raft.errors import ConfigurationRefusedError, ProposalRefusedError
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership.notices import NoticeSender
+from kvnode.server.consensus.safeguards.member_health import MemberHealth, Problem
 from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
 from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
@@ -61,7 +60,8 @@ class MemberRequest:
     term: int = 0  # of its entry, once it is in the log
     sent_to: int = 0  # the leader to which it was forwarded
     leader_lost_at: float | None = None  # when `sent_to` stopped being the leader
-    has_asked_for_transfer: bool = False  # of the leadership, because it removes the leader
+    transfer_term: int = 0  # in which it asked the leader, which it removes, for a transfer
+    is_transfer_only: bool = False  # it stands for a removal that a follower still holds
     detail: bytes = b""  # of its refusal
 
     def removes(self, member: int) -> bool:
@@ -77,6 +77,12 @@ def count_started(members: list[Member]) -> int:
     return len([member for member in members if member.name])
 
 
+def describe(member: Member, problems: list[Problem]) -> str:
+    """Return a text such as "member 8e9e05c52164694d (m2) has a full disk and lags behind"."""
+    name = f" ({member.name})" if member.name else ""
+    return f"member {member.id:x}{name} {' and '.join(problem.value for problem in problems)}"
+
+
 class MemberChangeProposer:
     """Turns requests into configuration changes, and keeps them until they are applied."""
 
@@ -86,6 +92,7 @@ class MemberChangeProposer:
         loop: Loop,
         node: RaftNode,
         members: MemberLinks,
+        health: MemberHealth,
         stale_copy_guard: StaleCopyGuard,
         upgrade: UpgradeRounds,
         timeout: float,
@@ -94,9 +101,11 @@ class MemberChangeProposer:
         self.loop = loop
         self.node = node
         self.members = members
+        self.health = health
         self.stale_copy_guard = stale_copy_guard
         self.upgrade = upgrade
         self.timeout = timeout  # the seconds after which a silent member counts as down
+        self.wait_seconds = 2 * config.stall_seconds  # for members to become healthy
         self.in_log: dict[int, MemberRequest] = {}  # proposed in this term, by index
         self.notices = NoticeSender(config, loop, members)
         self.term = 0  # the term in which this member leads, or 0
@@ -144,7 +153,7 @@ class MemberChangeProposer:
         if known is None:
             return Code.MEMBER_NOT_FOUND
         if op == MemberOp.REMOVE:
-            code = self.check_removal(table, known, request.since)
+            code = self.check_removal(table, request)
             if code != Code.OK:
                 return code
             is_own = known.id == self.node.id  # it has failed to hand over, or was not asked to
@@ -154,7 +163,10 @@ class MemberChangeProposer:
         if op == MemberOp.PROMOTE:
             if not known.learner:
                 return Code.MEMBER_NOT_LEARNER
-            if not self.is_caught_up(known.id):
+            if problems := self.obstacles_to_promotion(known.id):
+                if Problem.SILENT not in problems and self.may_wait(request):
+                    return None
+                request.detail = describe(known, problems).encode()
                 return Code.LEARNER_NOT_READY
             # A learner that is promoted automatically serves already.
             if not (known.promote or self.notices.may_propose(request, MemberOp.PROMOTE, known.id)):
@@ -200,7 +212,7 @@ class MemberChangeProposer:
         config = self.config
         auto_promote = not row.learner and config.auto_promote
         starts_as_learner = row.learner or auto_promote
-        code = self.check_addition(table, votes=not starts_as_learner, since=request.since)
+        code = self.check_addition(table, request, votes=not starts_as_learner)
         if code != Code.OK:
             return code
         if request.member in table.members or request.member in table.removed:
@@ -230,7 +242,9 @@ class MemberChangeProposer:
         added = row._replace(id=request.member, promote=auto_promote)
         return self.propose(table, request, kind, added)
 
-    def check_addition(self, table: MemberTable, votes: bool, since: float) -> Code | None:
+    def check_addition(
+        self, table: MemberTable, request: MemberRequest, votes: bool
+    ) -> Code | None:
         """Check that enough voters respond to form a quorum of the larger cluster.
 
         `votes` is False for a learner. As in etcd, a single voter may always add a member. Return
@@ -242,10 +256,12 @@ class MemberChangeProposer:
         quorum = (len(voters) + 1) // 2 + 1
         if votes and count_started(voters) < quorum:
             return Code.NOT_ENOUGH_STARTED
-        return self.check_responding(voters, quorum, since)
+        # A learner needs no working quorum, and may be the replacement for an unhealthy voter.
+        return self.check_quorum(request, voters, quorum, must_be_healthy=votes)
 
-    def check_removal(self, table: MemberTable, member: Member, since: float) -> Code | None:
+    def check_removal(self, table: MemberTable, request: MemberRequest) -> Code | None:
         """Check that the remaining voters keep a quorum. Return None if it is too early to tell."""
+        member = table.members[request.member]
         if member.learner or not self.config.strict_reconfig_check:
             return Code.OK
         rest = [voter for voter in table.voters() if voter is not member]
@@ -253,31 +269,39 @@ class MemberChangeProposer:
         if count_started(rest) < quorum:
             return Code.NOT_ENOUGH_STARTED
         # A member that is down adds nothing to the quorum, so its removal can't lose that.
-        if not self.is_active(member.id):
+        if member.id != self.node.id and not self.members.seen_within(member.id, self.timeout):
             return Code.OK
-        return self.check_responding(rest, quorum, since)
+        # Nor does an unhealthy one, unless its problem is about to pass.
+        is_unhealthy = not self.may_wait(request) and self.health.problems(member.id)
+        return self.check_quorum(request, rest, quorum, must_be_healthy=not is_unhealthy)
 
-    def check_responding(self, voters: list[Member], quorum: int, since: float) -> Code | None:
-        """Return OK if `quorum` of `voters` have responded after `since`, or None to wait."""
-        last_seen = self.members.last_seen
-        alive = [
-            voter
-            for voter in voters
-            if voter.id == self.node.id or last_seen.get(voter.id, 0.0) > since
-        ]
-        if len(alive) >= quorum:
+    def check_quorum(
+        self, request: MemberRequest, voters: list[Member], quorum: int, must_be_healthy: bool
+    ) -> Code | None:
+        """Return OK if `quorum` of `voters` have responded since the request, or None to wait."""
+        unfit = {}
+        for voter in voters:
+            seen_at = inf if voter.id == self.node.id else self.members.last_seen.get(voter.id, 0.0)
+            if seen_at <= request.since:
+                unfit[voter] = [Problem.SILENT]
+            elif must_be_healthy and (problems := self.health.problems(voter.id)):
+                unfit[voter] = problems
+        if len(voters) - len(unfit) >= quorum:
             return Code.OK
-        return Code.UNHEALTHY if self.loop.now - since > self.timeout else None
+        if self.may_wait(request):
+            return None
+        request.detail = "; ".join(describe(*item) for item in unfit.items()).encode()
+        return Code.UNHEALTHY
 
-    def is_active(self, member: int) -> bool:
-        """Return whether a member has responded within two election timeouts."""
-        return member == self.node.id or self.members.seen_within(member, self.timeout)
+    def may_wait(self, request: MemberRequest) -> bool:
+        return self.loop.now < request.since + self.wait_seconds
 
-    def is_caught_up(self, learner: int) -> bool:
-        node = self.node
-        matched = node.progress[MemberID(learner)].match
-        is_close = matched > 0 and node.log.last_index - matched <= node.config.learner_lag_max
-        return is_close and self.is_active(learner)
+    def obstacles_to_promotion(self, learner: int) -> list[Problem]:
+        """Return a learner's problems. As in etcd, it must be in sync even without the check."""
+        problems = self.health.problems(learner)
+        if self.config.strict_reconfig_check:
+            return problems
+        return [problem for problem in problems if problem in (Problem.SILENT, Problem.LAGGING)]
 
     def propose(
         self,
@@ -310,9 +334,6 @@ class MemberChangeProposer:
             return Code.NOT_ENOUGH_STARTED
         try:
             index, request.term = node.propose_configuration(change, context)
-        except LearnerNotReadyError:
-            # It has caught up. But Raft clears `recent_active` at every election timeout.
-            return None
         except ProposalRefusedError as error:
             log.debug(f"a membership change has to wait: {error}")
             return None

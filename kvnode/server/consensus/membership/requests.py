@@ -19,6 +19,7 @@ Invariants:
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -40,10 +41,13 @@ from kvnode.raft.types import LEADER
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership.proposer import MemberChangeProposer, MemberRequest
 from kvnode.server.consensus.membership.table import AppliedTable
+from kvnode.server.consensus.safeguards.leadership_transfer import LeadershipTransfer
 from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
 from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
 from kvnode.server.process import ProcessContext
+
+log = logging.getLogger("consensus")
 
 LATE_SECONDS = 1.0  # time for a former leader to respond to changes that it committed
 
@@ -61,6 +65,7 @@ class MemberRequests:
         node: RaftNode,
         server: Endpoint,
         members: MemberLinks,
+        leadership_transfer: LeadershipTransfer,
         applied: AppliedTable,
         stale_copy_guard: StaleCopyGuard,
         upgrade: UpgradeRounds,
@@ -70,6 +75,7 @@ class MemberRequests:
         self.node = node
         self.server = server
         self.members = members
+        self.leadership_transfer = leadership_transfer
         self.applied = applied
         self.queue: deque[MemberRequest] = deque()
         self.forwarded: dict[int, MemberRequest] = {}  # to the leader, by token
@@ -77,8 +83,9 @@ class MemberRequests:
         self.last_token = node.config.random.getrandbits(62)
         self.transfer: MemberRequest | None = None  # the leadership transfer in progress
         self.timeout = 2 * context.config.election_timeout / 1000
+        health = leadership_transfer.health
         self.proposer = MemberChangeProposer(
-            context.config, loop, node, members, stale_copy_guard, upgrade, self.timeout
+            context.config, loop, node, members, health, stale_copy_guard, upgrade, self.timeout
         )
         members.handlers[PeerFrame.MEMBER_REQUEST] = self.on_forwarded
         members.handlers[PeerFrame.MEMBER_RESPONSE] = self.on_response
@@ -105,6 +112,13 @@ class MemberRequests:
         else:
             send(MemberChanged(change.token, Code.LEADER_CHANGED).encode())
 
+    def on_transfer_request(self) -> None:
+        """Handle Raft's TRANSFER_LEADER, with which a follower announces this leader's removal."""
+        request = MemberRequest(
+            MemberOp.REMOVE, self.node.id, self.loop.now, is_from_peer=True, is_transfer_only=True
+        )
+        self.queue.append(request)
+
     def enqueue(
         self, change: ChangeMember, send: Callable[[bytes], object], deadline: float | None = None
     ) -> None:
@@ -120,6 +134,8 @@ class MemberRequests:
             deadline=inf if deadline is None else deadline,
             is_from_peer=deadline is None,
         )
+        if request.is_from_peer and request.removes(self.node.id):
+            request.since -= self.proposer.wait_seconds  # its sender has waited for a transfer
         self.queue.append(request)
 
     # --- processing -------------------------------------------------------------------------------
@@ -141,51 +157,55 @@ class MemberRequests:
         if request.op == MemberOp.MOVE_LEADER:
             self.move_leader(request)
             return True
-        if not request.is_from_peer and self.waits_for_transfer(request):
+        if self.leads():
+            uncommitted = node.pending_configuration_index > node.log.committed
+            if uncommitted or self.applied.lags() or self.proposer.in_log:
+                return False  # invariant 1
+        if self.waits_for_transfer(request):
             return False
+        if request.is_transfer_only:
+            return True
         if not self.leads():
             return bool(node.leader) and self.forward(request, node.leader)
-        uncommitted = node.pending_configuration_index > node.log.committed
-        if uncommitted or self.applied.lags() or self.proposer.in_log:
-            return False  # invariant 1
         code = self.proposer.try_change(self.applied.table, self.applied.index, request)
         if code is None:
             return False
         if code != Code.OK:
             if request.op == MemberOp.PROMOTE and code in metrics.PROMOTE_REFUSALS:
                 metrics.PROMOTIONS_REFUSED.add(series=metrics.PROMOTE_REFUSALS.index(code))
+            if request.detail:
+                log.warning(f"a membership change was refused: {request.detail.decode()}")
             request.reply(code)
         return True
 
     def waits_for_transfer(self, request: MemberRequest) -> bool:
         """Make a leader hand over before it is removed. Return True while that is under way.
 
-        It is then removed like any follower, with a notice. The member of the request's gateway
-        starts the transfer, because only it may pass the request on afterwards (invariant 3).
+        It is then removed like any follower, with a notice. The request waits on the member of its
+        gateway, because only that may pass it on afterwards (invariant 3).
         """
         node = self.node
-        if not (node.leader and request.removes(node.leader)):
+        if not (node.leader and request.removes(node.leader) and self.proposer.may_wait(request)):
             return False
-        if self.loop.now > request.since + self.context.config.election_timeout / 1000:
-            return False
-        if node.log.changes or self.proposer.in_log:
-            return True  # an earlier change may promote the successor, or remove it
-        others = sorted(set(node.configuration.voters) - {node.leader})
-        running = [
-            voter
-            for voter in others
-            if voter == node.id or not self.members.has_been_silent(voter, seconds=0)
-        ]
-        if len(running) <= len(others) // 2:
-            # They would have no quorum, so the removal will be refused. But a learner waits,
-            # because its own promotion may be committed already, and not have reached it yet.
-            return not node.is_voter()
-        if not request.has_asked_for_transfer:
-            # A follower doesn't know who has caught up, but it knows that it is running itself.
-            own_choice = node.id if node.id in running else running[0]
-            if successor := node.maybe_successor() if self.leads() else own_choice:
-                request.has_asked_for_transfer = True
-                node.transfer_leadership(successor, Cause.LEAVING)
+        if request.transfer_term == node.term:
+            return True
+        if self.leads():
+            table = self.applied.table
+            is_member = node.id in table.members  # unless an earlier request has removed it
+            code = self.proposer.check_removal(table, request) if is_member else Code.REMOVED
+            if code is None:
+                return True
+            if code != Code.OK or not self.leadership_transfer.try_start(Cause.LEAVING):
+                return False
+        else:
+            # A leader of 0.8 takes the successor that is named here. An earlier change may still
+            # promote or remove that one, and a learner may not know of its own promotion yet.
+            others = [voter for voter in node.configuration.voters if voter != node.leader]
+            if node.log.changes or not others:
+                return True
+            successor = node.id if node.is_voter() else min(others, key=self.members.is_gone)
+            node.transfer_leadership(successor)
+        request.transfer_term = node.term
         return True
 
     def forward(self, request: MemberRequest, leader: int) -> bool:
@@ -231,13 +251,16 @@ class MemberRequests:
         self.confirm_removals()
 
     def confirm_removals(self) -> None:
-        """Answer the forwarded requests that have removed this member or its leader.
+        """Answer the forwarded removals that have taken effect, if the response may never arrive.
 
-        Such a change closes the connection between the two, so the response may never arrive.
+        The removal of this member or of its leader closes the connection between the two. And a
+        former leader may have lost its role because its applier hangs.
         """
         for token, request in list(self.forwarded.items()):
             disconnects = request.removes(self.context.member) or request.removes(request.sent_to)
-            if disconnects and request.member in self.applied.table.removed:
+            may_be_lost = disconnects or request.leader_lost_at is not None
+            is_done = request.op == MemberOp.REMOVE and request.member in self.applied.table.removed
+            if may_be_lost and is_done:
                 del self.forwarded[token]
                 request.reply(Code.OK, self.applied.index, request.member)
 
@@ -253,6 +276,7 @@ class MemberRequests:
         for request in self.forwarded.values():
             if request.sent_to != node.leader and request.leader_lost_at is None:
                 request.leader_lost_at = self.loop.now
+        self.confirm_removals()
 
     def on_tick(self) -> None:
         """Time out the transfer, and the requests that a former leader has not answered."""

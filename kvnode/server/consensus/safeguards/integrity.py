@@ -222,7 +222,7 @@ class IntegrityMonitor:
         voters = set(self.node.configuration.voters)
         verified = {member for member, report in reports.items() if report.is_verified}
         reporting = {member for member, report in reports.items() if report.hashes}
-        start = self.leadership_transfer.start
+        start = self.leadership_transfer.try_start
         return start(Cause.CORRUPT, voters - verified) or start(Cause.CORRUPT, voters - reporting)
 
     def explain_wait(self) -> None:
@@ -360,13 +360,9 @@ class IntegrityMonitor:
 
     def on_report(self, sender: int, report: HashReport) -> None:
         if sender in self.node.configuration.members():
-            self.set_reports(self.reports | {sender: (self.now, report)})
+            self.reports[sender] = self.now, report
             if self.node.role == Role.LEADER and report.quarantined:
                 self.repair_members()
-
-    def set_reports(self, reports: dict[int, tuple[float, HashReport]]) -> None:
-        self.reports = reports
-        self.node.report_quarantined(self.quarantined_peers())
 
     def quarantined_peers(self) -> set[int]:
         return {member for member, (_, report) in self.reports.items() if report.quarantined}
@@ -375,12 +371,11 @@ class IntegrityMonitor:
         """Compare the recent reports, and notify each member that is wrong."""
         now = self.now
         members = self.node.configuration.members()
-        fresh = {
+        self.reports = {
             member: (arrived_at, report)
             for member, (arrived_at, report) in self.reports.items()
             if member in members and now - arrived_at < ABSENT_SECONDS
         }
-        self.set_reports(fresh)
         comparison = self.compare_with(self.reported_hashes())
         metrics.HASH_COMPARISONS.add(comparison.compared)
         for member, mismatch in comparison.wrong.items():

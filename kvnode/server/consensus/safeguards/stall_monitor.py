@@ -2,7 +2,7 @@
 
 Consensus can keep sending heartbeats while the applier process or the WAL's thread hangs. So Raft
 alone would keep a leader that answers no write. A long entry is different: it would take as long on
-the next leader. So the applier makes progress as long as the kernel sees it run.
+the next leader. So the applier makes progress while the kernel sees it run (server/heartbeats).
 
 While the applier has work but makes no progress, a leader sends no heartbeats, so that the others
 elect a new one. Consensus also stops updating CONSENSUS_LIVENESS. The gateways then report that
@@ -17,22 +17,17 @@ from __future__ import annotations
 import logging
 
 from kvnode._core.shared import metrics
-from kvnode._core.shared.counters import (
-    APPLIED,
-    APPLIER_LIVENESS,
-    CONSENSUS_LIVENESS,
-    SharedCounters,
-)
+from kvnode._core.shared.counters import APPLIED, CONSENSUS_LIVENESS, SharedCounters
 from kvnode.base.integer_types import MemberID
 from kvnode.base.system.repeats import Repeats
-from kvnode.base.system.thread_activity import ActivityMonitor
-from kvnode.config.node_config import Config
 from kvnode.raft.events import Cause
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.consensus.safeguards.leadership_transfer import LeadershipTransfer
 from kvnode.server.loop import Loop
+from kvnode.server.process import ProcessContext
 from kvnode.storage.wal.disk import DiskWriter
 
 log = logging.getLogger("consensus")
@@ -45,22 +40,24 @@ class StallMonitor:
 
     def __init__(
         self,
-        config: Config,
+        context: ProcessContext,
         loop: Loop,
         node: RaftNode,
         members: MemberLinks,
         counters: SharedCounters,
         applier: ApplierLink,
         writer: DiskWriter,
-        activity: ActivityMonitor,
+        transfer: LeadershipTransfer,
     ) -> None:
+        config = context.config
+        self.heartbeats = context.heartbeats
         self.loop = loop
         self.node = node
         self.members = members
         self.counters = counters
         self.applier = applier
         self.writer = writer
-        self.activity = activity
+        self.transfer = transfer
         self.may_campaign_early = config.initial_election_tick_advance
         self.stall_seconds = config.stall_seconds
         self.late_seconds = 2 * config.heartbeat_interval / 1000
@@ -69,8 +66,9 @@ class StallMonitor:
         self.ticked_at = now
         self.was_leader = False  # at that tick
         self.repeats = Repeats()
-        self.report = (0, 0)  # the applier's APPLIED and APPLIER_LIVENESS
-        self.reported_at = now
+        self.applied = 0  # at that tick
+        self.applied_at = now  # when the applier last had no work, or finished some
+        self.transfer_term = 0  # in which a stalled applier last caused a transfer
         self.kept_up_at = now  # when all committed entries were last durable here
         counters.set(CONSENSUS_LIVENESS, loop.clock_us())
 
@@ -82,7 +80,7 @@ class StallMonitor:
         pause_seconds = now - self.ticked_at
         self.ticked_at = now
         if net is None:
-            self.reported_at = now
+            self.applied_at = now
             self.counters.set(CONSENSUS_LIVENESS, now_us)
             return
         # After a long pause, the next leader's messages may have deposed this member already.
@@ -109,11 +107,19 @@ class StallMonitor:
     def check_applier(self, now_us: int) -> None:
         """Stop the heartbeats to the members and the gateways while the applier is stalled."""
         node = self.node
-        stalled = self.sample_applier(now_us / 1e6) > self.stall_seconds / 2
+        stalled = self.applier_stall(now_us / 1e6) > self.stall_seconds / 2
         if not stalled:
             self.counters.set(CONSENSUS_LIVENESS, now_us)
-        elif node.role == Role.LEADER and not (node.muted and self.was_leader):
-            log.warning("the applier is stalled: no heartbeats are sent until it continues")
+        elif node.role == Role.LEADER:
+            if self.applied < node.term_first_index and self.transfer_term != node.term:
+                # The applier may have stalled just before the election, too late for anyone to
+                # know. Clients have waited once already, so spare them an election timeout.
+                self.transfer_term = node.term
+                self.transfer.start(Cause.APPLIER_STALLED)
+            if self.transfer.attempt:
+                return  # it needs the heartbeats
+            if not (node.muted and self.was_leader):
+                log.warning("the applier is stalled: no heartbeats are sent until it continues")
         node.mute(stalled)
 
     def check_log(self, now: float) -> None:
@@ -125,21 +131,20 @@ class StallMonitor:
         if stalled and node.role == Role.LEADER and not node.sole:
             node.give_up_leadership(Cause.DISK_STALLED)
 
-    def sample_applier(self, now: float) -> float:
+    def applier_stall(self, now: float) -> float:
         """Sample the applier. Return for how many seconds it has had work, but made no progress."""
         applier = self.applier
         applied = self.counters.get(APPLIED)
-        turned_at = self.counters.get(APPLIER_LIVENESS)
-        report = (applied, turned_at)
-        is_idle = applier.peer is not None and applier.sent_commit <= applied
-        if is_idle or report != self.report:
-            self.report = report
-            self.reported_at = now
+        has_work = applier.sent_commit > applied and not applier.quarantined
+        if applied != self.applied or (applier.peer is not None and not has_work):
+            self.applied = applied
+            self.applied_at = now
             return 0.0
-        if applier.peer is None or not turned_at:  # it is dead, or polls a hung flush
-            return now - self.reported_at
-        stall = now - self.activity.last_progress(applier.pid, self.reported_at, now)
-        return stall - SLOW_DISK_SECONDS if self.activity.latest.waits_for_disk else stall
+        if applier.peer is None:
+            return now - self.applied_at
+        activity = self.heartbeats.observe("applier", applier.pid)
+        stall = min(now - self.applied_at, self.heartbeats.silence("applier"))
+        return stall - SLOW_DISK_SECONDS if activity.waits_for_disk else stall
 
     def log_stall(self, now: float) -> float:
         """Return the seconds for which a write of the WAL has been overdue.

@@ -25,7 +25,7 @@ import zmq
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.shared.counters import (
     APPLIED,
-    APPLIER_LIVENESS,
+    APPLIER_HEARTBEAT,
     COMMIT,
     CONSENSUS_LIVENESS,
     LEASES,
@@ -56,6 +56,7 @@ from kvnode.server.applier.pending_entries import PendingEntries
 from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import create_consensus
 from kvnode.server.consensus.startup import ConsensusIO
+from kvnode.server.heartbeats import Heartbeats
 from kvnode.server.loop import Loop
 from kvnode.server.process import InitialMember, NodeLayout, ProcessContext
 from kvnode.state.lessor import LeaseProposal
@@ -106,7 +107,7 @@ class Member:
         context = ProcessContext(
             config, layout, initial_members[number].id, 9, initial_members,
             False, incarnation_of(1, number),
-            0, self.status_out, {}, {}, {}, {}, ["kvnode"],
+            0, self.status_out, {}, {}, {}, {}, ["kvnode"], Heartbeats(self.counters),
         )  # fmt: skip
         self.wal = layout.wal
         self.loop = Loop()
@@ -173,7 +174,7 @@ class Member:
             self.applied = entries[-1][0]
             self.tags += [int(tag) for _, _, data in entries for tag in TAG.findall(bytes(data))]
         self.counters.set(APPLIED, self.applied)
-        self.counters.set(APPLIER_LIVENESS, monotonic_us())
+        self.counters.set(APPLIER_HEARTBEAT, monotonic_us())
 
     def report_applied(self) -> None:
         applied = Applied(self.applied, 0, 0, 0, b"")

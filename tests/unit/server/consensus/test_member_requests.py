@@ -17,8 +17,10 @@ from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.raft.configuration import Change, ChangeType
 from kvnode.raft.events import Cause
-from kvnode.raft.types import APPEND, ENTRY_NORMAL, TIMEOUT_NOW, Entry, Message
+from kvnode.raft.types import APPEND, ENTRY_NORMAL, TIMEOUT_NOW, TRANSFER_LEADER, Entry, Message
 from kvnode.server.consensus.membership.membership import Membership
+from kvnode.server.consensus.safeguards.leadership_transfer import LeadershipTransfer
+from kvnode.server.consensus.safeguards.member_health import Problem
 from kvnode.server.process import EXIT_FATAL
 from kvnode.state.members import MemberTable
 from tests.unit.raft.cluster import Cluster
@@ -44,6 +46,12 @@ class Leader:
         self.notices: list[bytes] = []
         self.links.net.reply = self.on_response
         start = Mock(config=config or Config(), member=ONE, initial_members=())
+        self.unhealthy: dict[int, list[Problem]] = {}
+        health = Mock(
+            problems=lambda member: self.unhealthy.get(member, []),
+            successors=self.cluster.members[ONE].successors,
+        )
+        self.transfer = LeadershipTransfer(start.config, self.loop, self.node, health)
         self.membership = Membership(
             start,
             self.loop,
@@ -52,6 +60,7 @@ class Leader:
             [],
             Mock(),
             self.links,
+            self.transfer,
             self.guard,
             Mock(),
             self.end,
@@ -75,6 +84,13 @@ class Leader:
     def ask(self, request: ChangeMember, kind: PeerFrame = PeerFrame.MEMBER_REQUEST) -> None:
         self.links.handlers[kind](ReceivedFrame(TWO, kind, request.encode(), b""))
         self.membership.requests.end_turn()
+
+    def choose_successor(self) -> MemberID:
+        """Delivers the heartbeats with which a transfer begins, and returns the leader's choice."""
+        self.cluster.stabilize()
+        _, poll = self.loop.after.call_args.args
+        poll()
+        return self.node.transferee
 
     def depose(self) -> None:
         """Makes member 2 the leader. Member 1 receives its messages in a single turn."""
@@ -222,23 +238,21 @@ def test_a_refused_removal_sends_no_notice() -> None:
 
 def test_a_leader_hands_over_before_its_own_gateway_removes_it() -> None:
     leader = Leader()
-    leader.links.has_been_silent.return_value = False
     last_index = leader.node.log.last_index
     leader.membership.requests.enqueue(change(MemberOp.REMOVE, ONE), Mock(), deadline=9.0)
     leader.membership.requests.end_turn()
-    assert leader.node.transferee and leader.node.log.last_index == last_index
+    assert leader.choose_successor() and leader.node.log.last_index == last_index
 
 
 def test_a_leader_does_not_hand_over_to_a_member_that_is_being_removed() -> None:
     leader = Leader()
-    leader.links.has_been_silent.return_value = False
     leader.ask(change(MemberOp.REMOVE, TWO))
     leader.membership.requests.enqueue(change(MemberOp.REMOVE, ONE), Mock(), deadline=9.0)
     leader.membership.requests.end_turn()
     leader.cluster.stabilize()
     leader.report_applied()
     leader.membership.requests.end_turn()
-    assert leader.node.transferee == THREE
+    assert leader.choose_successor() == THREE
 
 
 @pytest.mark.parametrize("has_entry", [True, False])
@@ -264,8 +278,8 @@ def test_a_learner_waits_for_its_promotion_before_it_removes_the_leader(has_entr
     member.links.send.assert_not_called()
     cluster.stabilize()
     requests.end_turn()
-    cluster.stabilize()
-    assert member.node.leader == ONE
+    (request,) = member.node.messages
+    assert (request.type, request.context) == (TRANSFER_LEADER, ONE)
 
 
 def test_a_learner_that_is_not_promoted_passes_the_leaders_removal_on_in_the_end() -> None:
@@ -287,7 +301,6 @@ def test_a_learner_that_is_not_promoted_passes_the_leaders_removal_on_in_the_end
 def test_a_request_that_waited_for_a_failed_change_goes_on_without_further_input() -> None:
     """Consensus reports the new role after the step of its turn that processes the queue."""
     leader = Leader()
-    leader.links.has_been_silent.return_value = False
     leader.cluster.cut = {(ONE, TWO), (ONE, THREE)}
     leader.ask(change(MemberOp.ADD, 4))
     leader.membership.requests.enqueue(change(MemberOp.REMOVE, TWO), Mock(), deadline=9.0)
@@ -302,16 +315,16 @@ def test_a_request_that_waited_for_a_failed_change_goes_on_without_further_input
 @pytest.mark.parametrize("asked", ["leader", "follower"])
 def test_a_leader_whose_removal_will_be_refused_stays(asked: str) -> None:
     leader = Leader()
+    leader.unhealthy[THREE] = [Problem.DISK_FULL]
+    requests = leader.membership.requests
     if asked == "follower":
-        leader.depose()
-    leader.links.has_been_silent = lambda member, seconds: member == THREE
-    leader.links.last_seen = {TWO: 2.0}
-    leader.links.send = Mock()
-    leading = leader.node.leader
-    leader.membership.requests.enqueue(change(MemberOp.REMOVE, leading), Mock(), deadline=9.0)
-    leader.membership.requests.end_turn()
-    leader.cluster.stabilize()
-    assert leader.node.leader == leading
+        requests.on_transfer_request()
+    else:
+        requests.enqueue(change(MemberOp.REMOVE, ONE), Mock(), deadline=9.0)
+    requests.end_turn()
+    leader.loop.now += requests.proposer.wait_seconds
+    requests.end_turn()
+    assert not (requests.queue or leader.transfer.attempt) and leader.node.ready() is None
 
 
 @pytest.mark.parametrize("kind", [PeerFrame.MEMBER_REQUEST, PeerFrame.JOIN_REQUEST])

@@ -32,7 +32,9 @@ def test_start_count_of_a_member_is_kept_until_it_is_removed() -> None:
     node: Any = SimpleNamespace(configuration=Configuration(IDS), config=Mock())
     start = Mock(config=Config(), member=9, initial_members=())
     guard = StaleCopyGuard(start, Mock(), node, links, Mock(load=dict))
-    membership = Membership(start, Mock(), node, Mock(), [], Mock(), links, guard, Mock(), Mock())
+    membership = Membership(
+        start, Mock(), node, Mock(), [], Mock(), links, Mock(), guard, Mock(), Mock()
+    )
 
     def learn(*members: int) -> None:
         rows = [Member(member, "", (), incarnation=member << 32) for member in members]
@@ -59,7 +61,7 @@ def restarted(*configuration: int) -> Any:
         config=Config(), member=3, initial_members=[InitialMember(id, "", ()) for id in IDS]
     )
     return Membership(
-        start, Mock(), node, Mock(), [], Mock(), links, Mock(known={}), Mock(), Mock()
+        start, Mock(), node, Mock(), [], Mock(), links, Mock(), Mock(known={}), Mock(), Mock()
     )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from unittest.mock import Mock
 
 import pytest
@@ -14,17 +13,14 @@ from kvnode.server.heartbeats import INTERVAL_SECONDS, Heartbeats
 
 LEADER = 1
 NOTICE = ChangeNotice(7, MemberOp.REMOVE)
-PROCESSES = "applier", "gateway 0", "gateway 1"
+PROCESSES = "applier", "gateway-0", "gateway-1"
 
 
 @pytest.mark.parametrize("hung", [None, *PROCESSES])
-def test_a_member_waits_for_its_gateways_unless_a_process_hangs(
-    monkeypatch: pytest.MonkeyPatch, hung: str | None
-) -> None:
-    monkeypatch.setattr(time, "monotonic", lambda: 1000.0)
-    heartbeats = Heartbeats(PROCESSES)
+def test_a_member_waits_for_its_gateways_unless_a_process_hangs(hung: str | None) -> None:
+    heartbeats = Heartbeats(gateways=2, clock_us=lambda: 10**9)
     for title in PROCESSES:
-        heartbeats.beat(title, seconds_ago=INTERVAL_SECONDS * (3 if title == hung else 1))
+        heartbeats.beat(title, blocked_seconds=INTERVAL_SECONDS * (3 if title == hung else 1))
     server, links, gateways = Mock(), Mock(handlers={}), [Mock(), Mock()]
     receiver = NoticeReceiver(server, gateways, links, heartbeats.is_any_overdue)
     receiver.on_notice(LEADER, NOTICE)
