@@ -5,8 +5,8 @@
     python -m bench.planned --runs 0 --pair-seconds 1800 --previous v0.7.0
 
 It fails on a wrong answer. On kvnode it also fails on a lost lease, an ended watch, a wait of over
-a second, or a failed request. Only the removal of a running member may fail 0.2 requests on
-average. A real learner may refuse requests, and a request may wait for a lock.
+a second, or a failed request. A real learner may refuse requests, and a lock may take longer.
+A second cluster of kvnode, with five members, runs the operations beside an unhealthy member.
 """
 
 from __future__ import annotations
@@ -18,19 +18,22 @@ import signal
 import sys
 import tempfile
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from bench.harness import other_build
 from bench.harness.conditions import describe_run
 from bench.harness.rows import FULL_KEYS, ROOT, results_path, save_rows
 from bench.planned import figures
-from bench.planned.operations import OPERATIONS
+from bench.planned.operations import BESIDE_UNHEALTHY, OPERATIONS
 from bench.planned.trial import Plan, Run, run_trial
 from bench.planned.verdict import broken_promises, wrong_answers
 from bench.sections import markdown
 from tests.cluster.versions.builds import Build
 from tests.soak.evidence import Evidence
 from tests.support.servers import etcd
+
+NAMES = [*OPERATIONS, *BESIDE_UNHEALTHY]
 
 
 def find_build(source: str) -> Build:
@@ -42,11 +45,21 @@ def find_build(source: str) -> Build:
 
 
 def measure(product: str, args: argparse.Namespace) -> tuple[list[Run], list[str]]:
-    """Runs one trial, and prints its table. Returns the runs and the faults."""
+    """Runs a product's trials. Returns the runs and the faults."""
     build = None if product == "etcd" else find_build(product)
     previous = find_build(args.previous) if args.previous else None
-    names = args.operations or list(OPERATIONS)
-    plan = Plan(build, names, args.runs, args.pair_seconds, args.gateways, previous, args.seed)
+    names = args.operations or NAMES
+    plan = Plan(build, (), args.runs, args.pair_seconds, args.gateways, previous, args.seed)
+    plans = [replace(plan, operations=[name for name in names if name in OPERATIONS])]
+    if build and args.runs:
+        beside = [name for name in names if name in BESIDE_UNHEALTHY]
+        plans.append(replace(plan, operations=beside, pair_seconds=0))
+    results = [measure_trial(product, plan, args.keep) for plan in plans if plan.operations]
+    return [run for runs, _ in results for run in runs], [f for _, found in results for f in found]
+
+
+def measure_trial(product: str, plan: Plan, keep: bool) -> tuple[list[Run], list[str]]:
+    """Runs one trial, and prints its table. Returns the runs and the faults."""
     evidence = Evidence(Path(tempfile.mkdtemp(prefix="kvnode-planned-")))
     print(f"\n{product}: logs and evidence are in {evidence.folder}", flush=True)
     runs: list[Run] = []
@@ -57,8 +70,8 @@ def measure(product: str, args: argparse.Namespace) -> tuple[list[Run], list[str
 
     run_trial(plan, evidence, on_run)
     print("", markdown(*figures.report(runs)), sep="\n", flush=True)
-    faults = wrong_answers(evidence) + (list(broken_promises(runs)) if build else [])
-    if not (faults or args.keep):
+    faults = wrong_answers(evidence) + (list(broken_promises(runs)) if plan.build else [])
+    if not (faults or keep):
         shutil.rmtree(evidence.folder)
     return runs, [f"{product}: {fault}" for fault in faults]
 
@@ -70,7 +83,7 @@ def parse(argv: Sequence[str] | None) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("operations", nargs="*", metavar="OPERATION", help=f"{', '.join(OPERATIONS)}  [all]")
+    add("operations", nargs="*", metavar="OPERATION", help=f"{', '.join(NAMES)}  [all]")
     add("--runs", type=int, default=1, help="of each operation alone  [1]")
     add("--pair-seconds", type=float, default=0, help="of random pairs, after those runs  [0]")
     add("--products", nargs="+", default=["kvnode"], help="kvnode, etcd, a folder or a commit")
@@ -80,8 +93,8 @@ def parse(argv: Sequence[str] | None) -> argparse.Namespace:
     add("--keep", action="store_true", help="keep the evidence after a success too")
     add("--save", action="store_true", help="save the rows for `make bench-publish`")
     args = parser.parse_args(argv)
-    if unknown := [name for name in args.operations if name not in OPERATIONS]:
-        parser.error(f"unknown operation {unknown[0]}: choose from {', '.join(OPERATIONS)}")
+    if unknown := [name for name in args.operations if name not in NAMES]:
+        parser.error(f"unknown operation {unknown[0]}: choose from {', '.join(NAMES)}")
     if "upgrade" in args.operations and not args.previous:
         parser.error("`upgrade` needs --previous")
     if args.save and sorted(args.products) != ["etcd", "kvnode"]:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from bench.harness.rows import Row
 from bench.planned.load import Costs
-from bench.planned.operations import OPERATIONS
+from bench.planned.operations import BESIDE_UNHEALTHY, OPERATIONS
 from bench.planned.trial import PAIRS, PAIRS_WITH_REMOVAL, Run
 from bench.planned.verdict import by_row
 
@@ -18,6 +18,7 @@ ROW_TITLES = [
     *dict.fromkeys(step.title for steps in OPERATIONS.values() for step in steps),
     PAIRS,
     PAIRS_WITH_REMOVAL,
+    *dict.fromkeys(step.title for steps in BESIDE_UNHEALTHY.values() for step in steps),
 ]
 
 

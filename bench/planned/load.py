@@ -156,8 +156,9 @@ class Load:
         self._native_writers: list[User] = []
         if not members.is_etcd:
             self.clients.append(native_load.NAME)
+            endpoints = ",".join(node.endpoint for node in members.nodes)
             self._native_writers = native_load.start(
-                evidence, stack, members.cluster.endpoints, timeout_seconds, self.recorder.add
+                evidence, stack, endpoints, timeout_seconds, self.recorder.add
             )
         self._activities += [(name, op) for name in self.clients for op in ("put", "get", "lock")]
 

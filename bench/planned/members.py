@@ -1,4 +1,4 @@
-"""Three members of kvnode or etcd with mutual TLS and users, and the requests of their operator.
+"""Members of kvnode or etcd with mutual TLS and users, and the requests of their operator.
 
 Each member keeps its name and its addresses, even when it is replaced. The operator repeats a
 request until it succeeds, because etcd refuses to change the members for 5 s after a restart, and
@@ -34,25 +34,39 @@ FILL_TRANSACTIONS, FILL_PUTS, FILL_VALUE = 20, 100, "v" * 2000
 
 
 class Members:
-    """Starts the cluster, and leaves its end to `stack`. Without a `build`, it runs etcd."""
+    """Starts three members, and leaves their end to `stack`. Without a `build`, it runs etcd.
+
+    With `has_spare` there are five. The `spare` is not among the `nodes`, so no client uses it.
+    """
 
     def __init__(
-        self, evidence: Evidence, stack: ExitStack, build: Build | None, gateways: int, rng: Random
+        self,
+        evidence: Evidence,
+        stack: ExitStack,
+        build: Build | None,
+        gateways: int,
+        rng: Random,
+        has_spare: bool = False,
     ) -> None:
         self.rng = rng
         self.is_etcd = build is None
         kind, flags = (Cluster, [f"--gateways={gateways}"]) if build else (EtcdCluster, QUIET_ETCD)
-        self.cluster = kind(evidence.folder, 3, "--bcrypt-cost=4", *flags)
+        self.cluster = kind(evidence.folder, 5 if has_spare else 3, "--bcrypt-cost=4", *flags)
         self.authority = Authority(evidence.folder)
         self.cluster.use_mutual_tls(self.authority)
-        self.nodes = self.cluster.nodes
-        for node in self.nodes:
+        for node in self.cluster.nodes:
             node.name = node.flag("--name")
             node.tail = Log(evidence, node.name, is_checked=not self.is_etcd)
             if build:
                 build.adopt(node)
         stack.callback(self.cluster.kill)
         self.cluster.start()
+        self.spare = None
+        if has_spare:
+            # Among equal logs, the lowest ID is the first choice for a successor.
+            self.cluster.nodes.sort(key=lambda node: -self.cluster.status(node).header.member_id)
+            self.spare = self.cluster.nodes[-1]
+        self.nodes = [node for node in self.cluster.nodes if node is not self.spare]
         self.serving = set(self.nodes)
         """The voters that run, and that no operation is about to stop or remove."""
         with self.root_client(self.nodes[0]) as root:
@@ -122,7 +136,8 @@ class Members:
 
         member = self.ask(request)
         shutil.rmtree(node.data_dir)
-        initial = ",".join(f"{n.name}={n.peer_url}" for n in (*self.serving_nodes(), node))
+        present = filter(None, (*self.serving_nodes(), self.spare, node))
+        initial = ",".join(f"{n.name}={n.peer_url}" for n in present)
         node.argv[node.argv.index("--initial-cluster") + 1] = initial
         node.argv[node.argv.index("--initial-cluster-state") + 1] = "existing"
         return member

@@ -1,4 +1,4 @@
-"""The planned operations. Each begins and ends with three voters that run the build under test.
+"""The planned operations. Each begins and ends with voters that run the build under test.
 
 An operation has one or two steps, and each step has its own row in the report. So the failures of
 a removal can't hide those of the `member add` that follows it.
@@ -9,13 +9,15 @@ from __future__ import annotations
 import itertools
 import socket
 import ssl
+import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from cryptography.hazmat.primitives import serialization
 
-from bench.planned import probes
+from bench.planned import probes, unhealthy
 from bench.planned.load import Load
 from bench.planned.members import PASSWORD, RETRY_SECONDS, USER, Members, member_id
 from kvnode import Client
@@ -26,6 +28,8 @@ from tests.support.clients.watch_stream import open_channel
 from tests.support.servers.authority import Authority, Certificate, client_context
 from tests.support.servers.cluster import MemberNode
 from tests.support.waiting import wait_until
+
+UNHEALTHY_SECONDS_MAX = 1.5  # before the operation
 
 
 class Operator:
@@ -126,6 +130,22 @@ class Operator:
         self.members.stop(node)
         self.members.remove(node)
         return node
+
+    # --- operations beside an unhealthy member --------------------------------------------------
+
+    def beside(self, fault: unhealthy.Fault, removes: bool) -> None:
+        """Restarts or removes the leader, just or shortly after the spare has become unhealthy."""
+        members = self.members
+        assert members.spare is not None
+        while (leader := members.leader()) is members.spare:
+            self.move_leader()
+        with fault(members.spare):
+            time.sleep(members.rng.choice([0, members.rng.uniform(0, UNHEALTHY_SECONDS_MAX)]))
+            if removes:
+                members.remove(leader)
+            else:
+                self._restart(leader)
+            self.load.settle()
 
     # --- operations that stop no member ---------------------------------------------------------
 
@@ -233,3 +253,20 @@ OPERATIONS = {
     ],
     "upgrade": [Step("Rolling rollback", Operator.rollback), UPGRADE],
 }
+
+
+def _beside(what: str, fault: unhealthy.Fault) -> list[Step]:
+    run = partial(Operator.beside, fault=fault)
+    return [
+        Step(f"Restart of the leader beside {what}", partial(run, removes=False)),
+        Step(f"Removal of the leader beside {what}", partial(run, removes=True), 1),
+        Step("Adding a fifth member", Operator.add),
+    ]
+
+
+BESIDE_UNHEALTHY = {
+    "frozen_member": _beside("a frozen member", unhealthy.frozen),
+    "hung_applier": _beside("a hung applier", unhealthy.hung_applier),
+    "lagging_member": _beside("a lagging member", unhealthy.lagging),
+}
+"""These run on five members of kvnode, so that the quorum doesn't need the unhealthy one."""

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from bench.planned.load import Costs, Load
 from bench.planned.members import Members
-from bench.planned.operations import ONLINE, OPERATIONS, UPGRADE, Operator, Step
+from bench.planned.operations import BESIDE_UNHEALTHY, ONLINE, OPERATIONS, UPGRADE, Operator, Step
 from tests.cluster.versions.builds import Build
 from tests.soak.evidence import Evidence
 
@@ -23,7 +23,10 @@ PAIR_PAUSE_SECONDS_MAX = 0.5
 
 @dataclass(frozen=True)
 class Plan:
-    """What a trial does. Without a `build` it runs etcd, and without `previous` no upgrade."""
+    """What a trial does. Without a `build` it runs etcd, and without `previous` no upgrade.
+
+    The operations of BESIDE_UNHEALTHY need a trial of their own, without pairs.
+    """
 
     build: Build | None
     operations: Sequence[str] = tuple(OPERATIONS)
@@ -41,7 +44,6 @@ class Run(NamedTuple):
 
     row: str
     description: str
-    removals: int
     seconds: float
     costs: Costs
 
@@ -62,7 +64,8 @@ class _Trial:
         self.names = [name for name in plan.operations if name != "upgrade" or can_upgrade]
         # The previous build bootstraps the cluster, so that the first upgrade meets its files.
         first_build = plan.previous if "upgrade" in self.names else plan.build
-        self.members = Members(evidence, stack, first_build, plan.gateways, self.rng)
+        has_spare = any(name in BESIDE_UNHEALTHY for name in self.names)
+        self.members = Members(evidence, stack, first_build, plan.gateways, self.rng, has_spare)
         self.load = Load(evidence, stack, self.members, plan.timeout_seconds)
         self.operator = Operator(self.members, self.load, plan.build, plan.previous)
 
@@ -73,7 +76,7 @@ class _Trial:
             self._run_alone(UPGRADE)
         for _ in range(self.plan.runs):
             for name in self.names:
-                for step in OPERATIONS[name]:
+                for step in (OPERATIONS | BESIDE_UNHEALTHY)[name]:
                     self._run_alone(step)
         end = time.monotonic() + self.plan.pair_seconds
         while self.names and time.monotonic() < end:
@@ -83,7 +86,7 @@ class _Trial:
     def _run_alone(self, step: Step) -> None:
         start = time.monotonic()
         step.run(self.operator)
-        self._report(step.title, step.title, step, start)
+        self._report(step.title, step.title, start)
 
     def _run_pair(self) -> None:
         """Runs any operation, and beside it another one that stops no member."""
@@ -101,7 +104,7 @@ class _Trial:
                     is_done.set()
                 beside.result()
             row = PAIRS_WITH_REMOVAL if step.removals else PAIRS
-            self._report(row, f"{step.title} + {second.title}", step, start)
+            self._report(row, f"{step.title} + {second.title}", start)
 
     def _repeat(self, step: Step, is_done: threading.Event) -> None:
         """Most such steps take milliseconds, so a single one would miss most of a restart."""
@@ -109,7 +112,7 @@ class _Trial:
         while not is_done.wait(self.rng.uniform(0, PAIR_PAUSE_SECONDS_MAX)):
             step.run(self.operator)
 
-    def _report(self, row: str, description: str, step: Step, start: float) -> None:
+    def _report(self, row: str, description: str, start: float) -> None:
         self.load.settle()
         seconds = time.monotonic() - start
-        self.on_run(Run(row, description, step.removals, seconds, self.load.recorder.take_costs()))
+        self.on_run(Run(row, description, seconds, self.load.recorder.take_costs()))

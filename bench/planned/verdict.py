@@ -12,7 +12,6 @@ from bench.planned.trial import Run
 from tests.soak.checks import SHOWN_MAX, Checks
 from tests.soak.evidence import Evidence
 
-FAILURES_PER_REMOVAL_MAX = 0.2
 WAIT_SECONDS_MAX = 1.0
 _content = itemgetter("revision", "key", "value")
 
@@ -58,8 +57,7 @@ def by_row(runs: Sequence[Run]) -> dict[str, list[Run]]:
 
 def broken_promises(runs: Sequence[Run]) -> Iterator[str]:
     for row, own in by_row(runs).items():
-        failed = sum(run.costs.failed.total() for run in own)
-        if failed > FAILURES_PER_REMOVAL_MAX * sum(run.removals for run in own):
+        if failed := sum(run.costs.failed.total() for run in own):
             yield f"{row}: failed requests: {failed}"
         if lost := sum(run.costs.lost_leases.total() for run in own):
             yield f"{row}: lost leases: {lost}"

@@ -15,7 +15,7 @@ from bench.planned.__main__ import find_build
 from bench.planned.figures import describe
 from bench.planned.load import Costs
 from bench.planned.members import USER
-from bench.planned.operations import OPERATIONS, Operator, Step
+from bench.planned.operations import BESIDE_UNHEALTHY, OPERATIONS, Operator, Step
 from bench.planned.trial import Plan, Run, run_trial
 from bench.planned.verdict import broken_promises, wrong_answers
 from kvnode import Client
@@ -48,8 +48,17 @@ def test_planned_operations_fail_no_request(every_operation: tuple[Evidence, lis
     assert {run.row for run in runs} > {s.title for steps in OPERATIONS.values() for s in steps}
     for run in runs:
         assert not run.costs.ended_watches, describe(run)
-        assert run.removals or not run.costs.failed, describe(run)
+        assert not run.costs.failed, describe(run)
     assert any(run.costs.refused_by_learner for run in runs)
+
+
+@pytest.mark.slow(seconds=60)
+def test_an_unhealthy_member_fails_no_request(tmp_path: Path) -> None:
+    evidence, runs = trial(tmp_path, *BESIDE_UNHEALTHY)
+    assert wrong_answers(evidence) == []
+    assert len(runs) == sum(map(len, BESIDE_UNHEALTHY.values()))
+    for run in runs:
+        assert not run.costs.ended_watches and not run.costs.failed, describe(run)
 
 
 FORGERIES: list[tuple[str, Callable[[Forged], object]]] = [
@@ -103,17 +112,15 @@ def test_both_kinds_of_client_report_harm(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize(
-    ("costs", "removals", "expected"),
+    ("costs", "expected"),
     [
-        (Costs(refused_by_learner=1, longest_wait_seconds=1), 0, []),
-        (Costs(failed=Counter(error=1)), 0, ["failed requests: 1"]),
-        (Costs(failed=Counter(error=1)), 5, []),
-        (Costs(failed=Counter(error=1)), 4, ["failed requests: 1"]),
-        (Costs(lost_leases=Counter(error=1)), 5, ["lost leases: 1"]),
-        (Costs(ended_watches=Counter(error=1)), 5, ["ended watches: 1"]),
-        (Costs(longest_wait_seconds=1.01), 5, ["a request waited for 1.01 s"]),
+        (Costs(refused_by_learner=1, longest_wait_seconds=1), []),
+        (Costs(failed=Counter(error=1)), ["failed requests: 1"]),
+        (Costs(lost_leases=Counter(error=1)), ["lost leases: 1"]),
+        (Costs(ended_watches=Counter(error=1)), ["ended watches: 1"]),
+        (Costs(longest_wait_seconds=1.01), ["a request waited for 1.01 s"]),
     ],
 )
-def test_the_limits(costs: Costs, removals: int, expected: list[str]) -> None:
-    found = broken_promises([Run("row", "", removals, 0, costs)])
+def test_the_limits(costs: Costs, expected: list[str]) -> None:
+    found = broken_promises([Run("row", "", 0, costs)])
     assert list(found) == [f"row: {text}" for text in expected]

@@ -2,6 +2,8 @@
 
 One operation at a time stops, adds or removes a member, and never costs the quorum. Leader
 transfers and defragmentations happen beside it. The clients compact and change users, as always.
+Sometimes a follower that the quorum doesn't need is unhealthy meanwhile. Its own requests are not
+checked, and those of the others may then take UNHEALTHY_WAIT_US_MAX.
 
 A gateway has *accepted* a request once it has passed it on to its read, write or lease path. Then:
 
@@ -19,6 +21,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.integer_types import MemberID
 from kvnode.net.members import MemberOp
 from kvnode.raft.configuration import Configuration
+from tests.sim import unhealthy
 from tests.sim.supervisor import restart_cleanly
 from tests.sim.world import MS, SECOND, Steps
 
@@ -29,6 +32,15 @@ if TYPE_CHECKING:
 
 WAIT_US_MAX = 450 * MS
 """Below the half second after which a gateway resends a request, so that no timer hides a loss."""
+UNHEALTHY_WAIT_US_MAX = SECOND
+FAULTS = (
+    unhealthy.freeze,
+    unhealthy.freeze_applier,
+    unhealthy.fill_disk,
+    unhealthy.slow_disk,
+    unhealthy.delay,
+)
+RECOVERY_US = 3 * SECOND  # for a member that was unhealthy, and the requests that it has accepted
 FAILURES = (
     Code.UNAVAILABLE,
     Code.TIMEOUT,
@@ -57,6 +69,7 @@ class PlannedOperations:
         self.only = only
         self.real_learners: set[MemberID] = set()
         self.leaving: Member | None = None
+        self.unhealthy: Member | None = None
 
     # --- the checks -----------------------------------------------------------------------------
 
@@ -65,6 +78,9 @@ class PlannedOperations:
         member, what = gateway.host, kind.name
         is_learner = member.id in self.real_learners - self.maintenance.promoted
         codes: list[int] = []
+        if member is self.unhealthy:
+            return codes.append
+        wait_us = UNHEALTHY_WAIT_US_MAX if self.unhealthy else WAIT_US_MAX
 
         def on_answer(code: int) -> None:
             codes.append(code)
@@ -77,10 +93,10 @@ class PlannedOperations:
         def on_deadline() -> None:
             if not (codes or (kind in RESENT_BY_CLIENTS and gateway.shutdown.draining)):
                 raise self.sim.violated(
-                    f"{what} has no answer from {member.id} after {WAIT_US_MAX // MS} ms"
+                    f"{what} has no answer from {member.id} after {wait_us // MS} ms"
                 )
 
-        self.world.after(WAIT_US_MAX, on_deadline)
+        self.world.after(wait_us, on_deadline)
         return on_answer
 
     # --- the operator ---------------------------------------------------------------------------
@@ -103,6 +119,7 @@ class PlannedOperations:
                 self.add_learner: voters < VOTERS_MAX,
                 self.remove: voters > 1,
                 self.remove_stopped: voters > 2,
+                self.beside_unhealthy: voters > 2,
             }
             if choices := [op for op, can in possible.items() if can and self._is_chosen(op)]:
                 operation = self.world.random.choice(choices)
@@ -136,6 +153,41 @@ class PlannedOperations:
         self.sim.on_removed(member)  # before it is started again
         yield from self._remove(member)
 
+    def beside_unhealthy(self) -> Steps:
+        """Makes a follower unhealthy, and then restarts or removes a member."""
+        random, voters = self.world.random, self._staying(self._configuration())
+        self.unhealthy = member = random.choice([m for m in voters if m is not self.sim.leader()])
+        yield WAIT_US_MAX  # until its earlier requests, and a transfer to it, have ended
+        if member is not self.sim.leader():
+            fault = random.choice(FAULTS)
+            self.sim.faults.count(fault.__name__.replace("_", " "))
+            fault(member)
+            yield random.choice([0, self.world.between(0, 2 * SECOND)])
+            is_refused = self.sim.strict_reconfig_check and fault is not unhealthy.slow_disk
+            possible = {
+                self.restart: len(voters) > 4,
+                self.remove: len(voters) > 3,
+                self._remove_in_vain: len(voters) == 3 and is_refused,
+                self._remove_unhealthy: True,
+            }
+            yield from random.choice([op for op, can in possible.items() if can])()
+            yield from self._wait(self._all_others_serve, "the healthy members serve")
+            unhealthy.heal(member)
+            yield RECOVERY_US
+        self.unhealthy = None
+
+    def _remove_unhealthy(self) -> Steps:
+        yield from self._remove(self.unhealthy)
+        self.sim.on_removed(self.unhealthy)
+
+    def _remove_in_vain(self) -> Steps:
+        yield 3 * SECOND  # without writes, it takes that long to notice a hung applier
+        member = self._choose_leaving()
+        self.maintenance.request(member, MemberOp.REMOVE, member.id)
+        yield 3 * SECOND
+        if not (member.id in self._configuration().voters or self.sim.faults.ended):
+            raise self.sim.violated(f"{member.id} is removed beside an unhealthy member")
+
     def transfer(self) -> None:
         if (leader := self.sim.leader()) and (targets := self._staying(leader.node.configuration)):
             target = self.world.random.choice(targets)
@@ -154,7 +206,12 @@ class PlannedOperations:
     def _staying(self, configuration: Configuration) -> list[Member]:
         """Returns the voters that serve, and that the current operation leaves alone."""
         voters = (self.sim.members[voter] for voter in configuration.voters)
-        return [voter for voter in voters if voter.serving_gateways() and voter is not self.leaving]
+        spared = self.leaving, self.unhealthy
+        return [voter for voter in voters if voter.serving_gateways() and voter not in spared]
+
+    def _all_others_serve(self) -> bool:
+        voters = (self.sim.members[voter] for voter in self._configuration().voters)
+        return all(voter.serving_gateways() for voter in voters if voter is not self.unhealthy)
 
     def _is_healthy(self) -> bool:
         if (leader := self.sim.leader()) is None:
@@ -163,8 +220,9 @@ class PlannedOperations:
         return not learners and len(self._staying(configuration)) == len(voters)
 
     def _choose_leaving(self) -> Member:
-        self.leaving = member = self.sim.faults.victim()
-        assert member is not None
+        while (member := self.sim.faults.victim()) is self.unhealthy:
+            assert member is not None
+        self.leaving = member
         return member
 
     def _add(self, new: MemberID, learner: bool) -> Steps:

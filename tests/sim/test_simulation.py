@@ -91,6 +91,7 @@ def test_planned_operations_fail_no_request(first: int) -> None:
     print("\n" + summary(reports))
     for effect in PLANNED_EFFECTS:
         assert any(report.effects[effect] for report in reports), effect
+    assert any(report.faults["beside unhealthy"] for report in reports)
 
 
 @pytest.mark.from_source
