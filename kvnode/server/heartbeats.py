@@ -21,15 +21,18 @@ from __future__ import annotations
 
 import logging
 import os
+import threading
 from collections import defaultdict
 from collections.abc import Callable
+from contextlib import suppress
 from math import inf
+from pathlib import Path
 
 from kvnode._core.shared.counters import APPLIER_HEARTBEAT, PROGRESS_SLOTS, SharedCounters
 from kvnode.base.limits import HUNG_SECONDS, STALLED_SECONDS
 from kvnode.base.system.clock import monotonic_us
 from kvnode.base.system.system_calls import memfd_create
-from kvnode.base.system.thread_activity import Activity, ActivityMonitor, read_process_activity
+from kvnode.base.system.thread_activity import Activity, ActivityMonitor, read_activity
 
 log = logging.getLogger("supervisor")
 
@@ -37,6 +40,21 @@ INTERVAL_SECONDS = 2.0
 _HEARTBEAT, _ACTIVITY, _BLOCKED = range(3)  # a heartbeat of 0 means that it is not ready yet
 
 Later = Callable[[float, Callable[[], None]], object]
+
+
+def read_process_activity(pid: int) -> Activity:
+    """Returns the activity of all threads of a process. It grows if /proc shows none.
+
+    The calling thread and those of libzmq are left out, because they also run in a hung process.
+    """
+    steps = 0
+    with suppress(OSError):  # The process or a thread has just ended.
+        for folder in Path(f"/proc/{pid}/task").iterdir():
+            thread = int(folder.name)
+            name = (folder / "comm").read_bytes()
+            if not name.startswith(b"ZMQbg") and thread != threading.get_native_id():
+                steps += read_activity(thread).steps
+    return Activity(steps or monotonic_us())
 
 
 class Heartbeats:

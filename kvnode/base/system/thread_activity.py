@@ -12,10 +12,7 @@ from __future__ import annotations
 
 import mmap
 import re
-import threading
-import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from math import inf
 from pathlib import Path
 from typing import NamedTuple
@@ -60,21 +57,6 @@ def read_activity(thread: int) -> Activity:
     cpu_ticks = fields[11:13]  # utime and stime in proc_pid_stat(5)
     steps = sum(map(int, cpu_ticks + switches))
     return Activity(steps, waits_for_disk=state == b"D", is_asleep=state == b"S")
-
-
-def read_process_activity(pid: int) -> Activity:
-    """Returns the activity of all threads of a process. It grows if /proc shows none.
-
-    The calling thread and those of libzmq are left out, because they also run in a hung process.
-    """
-    steps = 0
-    with suppress(OSError):  # The process or a thread has just ended.
-        for folder in Path(f"/proc/{pid}/task").iterdir():
-            thread = int(folder.name)
-            name = (folder / "comm").read_bytes()
-            if not name.startswith(b"ZMQbg") and thread != threading.get_native_id():
-                steps += read_activity(thread).steps
-    return Activity(steps or time.monotonic_ns())
 
 
 class ActivityMonitor:

@@ -193,10 +193,10 @@ class MemberRequests:
             table = self.applied.table
             is_member = node.id in table.members  # unless an earlier request has removed it
             code = self.proposer.check_removal(table, request) if is_member else Code.REMOVED
-            if code is None:
-                return True
-            if code != Code.OK or not self.leadership_transfer.try_start(Cause.LEAVING):
-                return False
+            if code != Code.OK:
+                return code is None
+            if not self.leadership_transfer.try_start(Cause.LEAVING):
+                return not node.sole
         else:
             # A leader of 0.8 takes the successor that is named here. An earlier change may still
             # promote or remove that one, and a learner may not know of its own promotion yet.

@@ -85,8 +85,8 @@ class MemberHealth:
             return [Problem.SILENT]
         else:
             delay = self._age(lambda sample: sample.round > (node.term, progress.acked_round))
-            has_responded = progress.match or progress.acked_round  # in this term
-            if not has_responded or delay > self.stall_seconds or self.members.is_gone(member):
+            is_seen = self.members.seen_within(member, self.stall_seconds)
+            if not is_seen or delay > self.stall_seconds or self.members.is_gone(member):
                 return [Problem.SILENT]  # whatever else it has reported may be outdated
             stored = progress.match
             reported_at, report = self.reports().get(member, (-inf, None))
