@@ -66,6 +66,10 @@ def test_a_full_follower_refuses_and_catches_up_later(cluster: Cluster) -> None:
             client.put(b"k/%d" % number, bytes(MIB))
     assert_refuses(follower, FULL)
     assert not health(leader)
+    with Client(f"http://{leader.address}", timeout=60) as client:
+        with pytest.raises(RequestError, match=rf"\({follower.flag('--name')}\) has a full disk"):
+            client.member_remove(client.status().leader)
+        client.put(b"accepted")
     filler.unlink()
     assert_recovers(cluster)
 

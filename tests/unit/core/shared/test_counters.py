@@ -21,5 +21,7 @@ def test_a_reset_clears_the_whole_record_of_one_gateway() -> None:
 
 
 def test_no_two_slots_overlap() -> None:
-    numbers = [getattr(slots, name) for name in dir(slots) if name.isupper() and name != "SOLE"]
+    names = {name for name in dir(slots) if name.isupper()} - {"SOLE", "PROGRESS_SLOTS"}
+    *numbers, first_heartbeat = sorted(getattr(slots, name) for name in names)
     assert len(set(numbers)) == len(numbers) and max(numbers) in RECORD
+    assert first_heartbeat == slots.APPLIER_HEARTBEAT == gateway_slot(READING, GATEWAYS_MAX)
