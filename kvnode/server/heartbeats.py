@@ -85,6 +85,7 @@ class Heartbeats:
         self.starting: dict[str, ActivityMonitor] = defaultdict(
             lambda: ActivityMonitor(read_process_activity, busy_seconds_max=inf)
         )
+        self.ran_before_death: dict[str, float] = {}
         self.reported: set[str] = set()
 
     def _get(self, title: str, field: int) -> float:
@@ -126,9 +127,11 @@ class Heartbeats:
 
     def on_death(self, title: str, started_at: float) -> None:
         """Takes back the progress of a process that has died right after its start."""
-        if self.clock_us() / 1e6 < started_at + self.interval:
-            ran_seconds = max(0.0, self._ran_at(title) - started_at)
-            self._set(title, _BLOCKED, self._get(title, _BLOCKED) + ran_seconds)
+        ran_at = self._ran_at(title)
+        gained_seconds = ran_at - (self.ran_before_death.get(title) or ran_at)
+        self.ran_before_death[title] = ran_at
+        if gained_seconds > 0 and self.clock_us() / 1e6 < started_at + self.interval:
+            self._set(title, _BLOCKED, self._get(title, _BLOCKED) + gained_seconds)
 
     def expect(self, title: str) -> None:
         """Starts to report a process, unless that has started already."""

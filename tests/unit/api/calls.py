@@ -18,6 +18,7 @@ class Call:
         self.on_writable: Callable[[], None] = lambda: None
         self.client = 0, b"", b"", b""
         self.peer = None
+        self.metadata: dict[str, str] = {}
         self.sent: list[bytes] = []
         self.status: int | None = None
         self.text = ""

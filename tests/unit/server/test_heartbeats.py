@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from itertools import count
 
+from kvnode._core.shared.counters import APPLIER_HEARTBEAT
 from kvnode.base.limits import BUSY_SECONDS_MAX
 from kvnode.base.system.thread_activity import Activity
 from kvnode.server.heartbeats import INTERVAL_SECONDS, Heartbeats
@@ -42,10 +43,11 @@ def test_in_a_start_a_new_process_is_no_progress_and_missing_evidence_is() -> No
 
 def test_only_short_lives_are_no_progress() -> None:
     node = Node()
-    for seconds in (INTERVAL_SECONDS, 1, 1, 1):
+    for seconds, has_turn in [(INTERVAL_SECONDS, True), (1, False), (1, True), (1, True)]:
         started_at = node.now
         node.now += seconds
-        node.heartbeats.counters.set(node.heartbeats.records["applier"], int(node.now * 1e6))
+        if has_turn:
+            node.heartbeats.counters.set(APPLIER_HEARTBEAT, int(node.now * 1e6))
         node.heartbeats.on_death("applier", started_at)
     assert node.heartbeats.silences() == {"applier": 3}
     node.heartbeats.beat("applier")
