@@ -9,7 +9,6 @@ The store ID is no proof, because a cloned VM has it too. Each lineage with that
     the cluster has its last revision, with the same events     the timeline goes on
     that can't be compared, as after a compaction               a gap: a new timeline
     the events differ, or the revision has fallen               a contradiction: a new lineage
-    the cluster does not remember one of its backups            a contradiction too (registration)
 
 The lineage that reaches furthest is tried first, because a copy also has its original's past. If L1
 ends at revision 100, and L2 is that of a copy which went on to 150, the copy may match both.
@@ -38,7 +37,7 @@ from kvnode.backup.restore.lineages import Lineage, Lineages, store_id_of
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.results import StoreIdentity
 
-Compare = Callable[[Sequence[SyncPoint], bool, Sequence[str]], HistoryMatch]
+Compare = Callable[[Sequence[SyncPoint], bool], HistoryMatch]
 """`fingerprints.compare_history` with a client. It blocks."""
 
 
@@ -82,9 +81,7 @@ def choose_lineage(
     across_gap = []
     for lineage in _candidates(same_id, identity, ended):
         ends = lineages.ends_of(lineage)
-        result = _judge(
-            lineages.archive, identity, compare, lineage.tail, ends, lineages.registered_in(lineage)
-        )
+        result = _judge(lineages.archive, identity, compare, lineage.tail, ends)
         if result is HistoryMatch.CONFIRMED:
             return lineage.name
         # An empty lineage has just been begun, by another archiver or by an earlier try.
@@ -111,9 +108,8 @@ def _judge(
     compare: Compare,
     tail: ChangeFile | None,
     sync_points: Sequence[SyncPoint] = (),
-    registered: Sequence[str] = (),
 ) -> HistoryMatch:
-    """Compares archived revisions, the `sync_points`, and `registered` backups with the cluster.
+    """Compares archived revisions, the `sync_points`, with the cluster's history.
 
     kvnode's checksums cover the time of a change. etcd has no such times, so two copies that make
     the same last change would match. There, the revisions that lead to `tail` are compared too.
@@ -121,9 +117,7 @@ def _judge(
     has_stamps = identity.now_ms != 0
     if tail and not has_stamps:
         sync_points = [*sync_points, *recent_sync_points(archive, tail)]
-    if not (sync_points or registered):
-        return HistoryMatch.UNKNOWN
-    return compare(sync_points, has_stamps, registered)
+    return compare(sync_points, has_stamps) if sync_points else HistoryMatch.UNKNOWN
 
 
 class TimelineChooser:
@@ -172,9 +166,10 @@ class TimelineChooser:
             if (tail := candidate.tail) and tail.timeline not in self._ended:
                 # The watch compares the tail itself.
                 ends = [end for end in lineages.ends_of(candidate) if end != tail.end]
-                registered = lineages.registered_in(candidate)
-                result = _judge(self._archive, identity, compare, tail, ends, registered)
-                if result is not HistoryMatch.CONTRADICTED:
+                if (
+                    _judge(self._archive, identity, compare, tail, ends)
+                    is not HistoryMatch.CONTRADICTED
+                ):
                     return Choice(Origin(candidate.name, tail.timeline, store), tail)
                 self._ended.add(candidate.name)
         lineage = choose_lineage(lineages, identity, compare, own_lineage, self._ended)

@@ -284,6 +284,7 @@ class Client:
     put_batch = _blocking(AsyncClient.put_batch)
     txn_batch = _blocking(AsyncClient.txn_batch)
     publish = _blocking(AsyncClient.publish)
+    supports_metadata = _blocking(AsyncClient.supports_metadata)
     past_events = _blocking_iterator(AsyncClient.past_events)
     grant = _blocking(AsyncClient.grant)
     revoke = _blocking(AsyncClient.revoke)
