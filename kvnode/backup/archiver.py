@@ -223,14 +223,16 @@ class Archiver:
     async def _follow(self, client: WatchClient, attempt: int, failures: int) -> None:
         """Runs one capture. Errors: the client's, the storage's."""
 
-        def compare(
-            sync_points: Sequence[SyncPoint], has_stamps: bool, registered: Sequence[str]
-        ) -> HistoryMatch:
+        def compare(sync_points: Sequence[SyncPoint], has_stamps: bool) -> HistoryMatch:
             with self._connect(attempt) as reader:
-                return compare_history(reader, sync_points, has_stamps, registered)
+                return compare_history(reader, sync_points, has_stamps)
+
+        def find_foreign(registered: Sequence[str]) -> list[str]:
+            with self._connect(attempt) as reader:
+                return foreign_backups(reader, registered)
 
         now = await client.probe()
-        choice = await self._chooser.choose(client.store_identity, compare)
+        choice = await self._chooser.choose(client.store_identity, compare, find_foreign)
         tail = choice.tail
         self._archive.refuse_plain_text_after(tail.name)
         # The lag starts at 0 in a new process. If the archive ends an hour ago, an archiver that

@@ -25,7 +25,6 @@ from kvnode.backup.files.changes import ChangeFile, Changes, list_files
 from kvnode.backup.files.encryption import NoKeyError
 from kvnode.backup.files.records import SyncPoint
 from kvnode.backup.files.storage import ColdStorageError
-from kvnode.backup.registration import foreign_backups
 from kvnode.base.errors import CompactedError, CorruptionError, KvnodeError, StoreReplacedError
 from kvnode.base.wire import protos
 from kvnode.client.client import Client
@@ -81,14 +80,9 @@ class Fingerprints(NamedTuple):
 
 
 def compare_history(
-    client: Client, sync_points: Sequence[SyncPoint], has_stamps: bool, registered: Sequence[str]
+    client: Client, sync_points: Sequence[SyncPoint], has_stamps: bool
 ) -> HistoryMatch:
-    """Compares archived revisions with those that a cluster still has. Errors: the client's.
-
-    registered: the names of backups that it must remember.
-    """
-    if foreign_backups(client, registered):
-        return HistoryMatch.CONTRADICTED
+    """Compares archived revisions with those that a cluster still has. Errors: the client's."""
     wanted = sorted({sync_point.revision for sync_point in sync_points if sync_point.fingerprint})
     in_cluster: dict[int, Fingerprints] = {}
     while wanted:

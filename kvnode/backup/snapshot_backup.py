@@ -21,7 +21,7 @@ from kvnode.backup.files.archive import Archive, Backup, new_backup_name
 from kvnode.backup.files.changes import ChangeFile, mark_path
 from kvnode.backup.files.records import Origin, SyncPoint, write_record
 from kvnode.backup.fingerprints import Fingerprints, compare_history, read_fingerprints
-from kvnode.backup.registration import register
+from kvnode.backup.registration import foreign_backups, register
 from kvnode.backup.restore.lineages import Lineages, store_id_of
 from kvnode.backup.timeline_choice import choose_lineage
 from kvnode.base.auth_epoch import epoch_of
@@ -95,7 +95,9 @@ def _find_lineage(client: Client, archive: Archive, store: str) -> tuple[str, Ch
     identity = client.store_identity()
     if store_id_of(identity) != store:
         raise UnavailableError(_REPLACED)
-    name = choose_lineage(lineages, identity, partial(compare_history, client))
+    name = choose_lineage(
+        lineages, identity, partial(compare_history, client), partial(foreign_backups, client)
+    )
     return name, next((lineage.tail for lineage in lineages.stored if lineage.name == name), None)
 
 

@@ -4,7 +4,8 @@ A *timeline* is a run of one cluster's revisions without a gap, and its last fil
 *lineage* holds the timelines and backups of one cluster's data. A wrong choice would append one
 cluster's changes to another's, or let pruning take one cluster's backups for the other's old ones.
 
-The store ID is no proof, because a cloned VM has it too. Each lineage with that ID is tried:
+The store ID is no proof, because a cloned VM has it too. So a lineage is left out if the cluster
+does not remember one of its backups (backup/registration). Each other one with that ID is tried:
 
     the cluster has its last revision, with the same events     the timeline goes on
     that can't be compared, as after a compaction               a gap: a new timeline
@@ -39,6 +40,8 @@ from kvnode.client.results import StoreIdentity
 
 Compare = Callable[[Sequence[SyncPoint], bool], HistoryMatch]
 """`fingerprints.compare_history` with a client. It blocks."""
+FindForeign = Callable[[Sequence[str]], list[str]]
+"""`registration.foreign_backups` with a client. It blocks."""
 
 
 class Choice(NamedTuple):
@@ -60,6 +63,7 @@ def choose_lineage(
     lineages: Lineages,
     identity: StoreIdentity,
     compare: Compare,
+    find_foreign: FindForeign,
     own_lineage: str = "",
     ended: Collection[str] = (),
 ) -> str:
@@ -77,7 +81,7 @@ def choose_lineage(
         # Another archiver may have asked the cluster just before the upgrade, and be about to
         # record the archive's first lineage. It knows only the cluster ID, so both use that name.
         return lineages.new_name(f"{identity.cluster_id:x}")
-    same_id = lineages.with_id_of(identity, own_lineage)
+    same_id = _possible_lineages(lineages, identity, find_foreign, own_lineage)
     across_gap = []
     for lineage in _candidates(same_id, identity, ended):
         ends = lineages.ends_of(lineage)
@@ -88,6 +92,14 @@ def choose_lineage(
         if result is HistoryMatch.UNKNOWN and (lineage is same_id[0] or lineage.is_empty):
             across_gap.append(lineage.name)
     return across_gap[0] if across_gap else lineages.new_name(store_id_of(identity))
+
+
+def _possible_lineages(
+    lineages: Lineages, identity: StoreIdentity, find_foreign: FindForeign, preferred: str
+) -> list[Lineage]:
+    """Returns `Lineages.with_id_of` without those that have a backup of a copy of the cluster."""
+    same_id = lineages.with_id_of(identity, preferred)
+    return [lineage for lineage in same_id if not find_foreign(lineages.registered_in(lineage))]
 
 
 def _candidates(
@@ -130,7 +142,10 @@ class TimelineChooser:
         self._recorded: Origin | None = None
 
     async def choose(
-        self, identify: Callable[[], Awaitable[StoreIdentity]], compare: Compare
+        self,
+        identify: Callable[[], Awaitable[StoreIdentity]],
+        compare: Compare,
+        find_foreign: FindForeign,
     ) -> Choice:
         """Returns what to try next. Errors: those of the arguments and of the storage.
 
@@ -152,15 +167,21 @@ class TimelineChooser:
                 self.end(position.origin, is_contradicted=True)
         lineages = await in_thread(partial(Lineages, archive))
         await in_thread(lineages.record_inferred)
-        return await in_thread(partial(self._choose_among, lineages, await identify(), compare))
+        return await in_thread(
+            partial(self._choose_among, lineages, await identify(), compare, find_foreign)
+        )
 
     def _choose_among(
-        self, lineages: Lineages, identity: StoreIdentity, compare: Compare
+        self,
+        lineages: Lineages,
+        identity: StoreIdentity,
+        compare: Compare,
+        find_foreign: FindForeign,
     ) -> Choice:
         """Continues the first timeline that the cluster does not contradict, or begins one."""
         store = store_id_of(identity)
         own_lineage = self._position.origin.lineage if self._position else ""
-        same_id = lineages.with_id_of(identity, own_lineage)
+        same_id = _possible_lineages(lineages, identity, find_foreign, own_lineage)
         self._ended |= {lineage.name for lineage in same_id if identity.revision < lineage.last}
         for candidate in _candidates(same_id, identity, self._ended):
             if (tail := candidate.tail) and tail.timeline not in self._ended:
@@ -172,7 +193,9 @@ class TimelineChooser:
                 ):
                     return Choice(Origin(candidate.name, tail.timeline, store), tail)
                 self._ended.add(candidate.name)
-        lineage = choose_lineage(lineages, identity, compare, own_lineage, self._ended)
+        lineage = choose_lineage(
+            lineages, identity, compare, find_foreign, own_lineage, self._ended
+        )
         origin = self._new_timeline(lineages, lineage, store)
         revision = identity.revision
         tail = ChangeFile(origin.name, revision, revision, start_ms=0, end_ms=0, fingerprint=0)

@@ -246,10 +246,10 @@ def test_a_reconnection_lists_only_new_files() -> None:
     chooser.remember(Origin("L1-c", TIMELINE, "c"), own.last, Fingerprints(0, 0))
     identify = AsyncMock(return_value=Mock(store_id=0xC, revision=60))
     archive.storage.before = steps.append
-    assert asyncio.run(chooser.choose(identify, Mock())).tail.name == newest.name
+    assert asyncio.run(chooser.choose(identify, Mock(), lambda _: [])).tail.name == newest.name
     assert steps.count("name") <= 4
     archive.storage.remove([own.name, newest.name])
-    assert asyncio.run(chooser.choose(identify, Mock())).tail.last == own.last - 1
+    assert asyncio.run(chooser.choose(identify, Mock(), lambda _: [])).tail.last == own.last - 1
 
 
 @pytest.mark.full

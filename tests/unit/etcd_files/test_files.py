@@ -11,6 +11,7 @@ import pytest
 
 from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.mvcc.hashkv import HistoryHash
+from kvnode._core.mvcc.meta_values import require_index_checksums
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
@@ -63,6 +64,10 @@ def test_random_states_survive_export_and_import(tmp_path: Path, seed: int) -> N
         length = exporter.plan()
         data = b"".join(iter(lambda: exporter.read(1000), b""))
     assert len(data) == length
+    if pair.format == 4:  # The file lacks the member table, so it does not say so.
+        with stores[1].begin_write() as txn:
+            require_index_checksums(txn)
+            txn.commit()
     with opened(data) as file:
         fill_store(stores[1], file)
     Machine(stores[1], 1, 1)
@@ -71,6 +76,7 @@ def test_random_states_survive_export_and_import(tmp_path: Path, seed: int) -> N
         state["meta"].pop(b"hash")  # type: ignore[attr-defined]
         state["meta"].pop(b"eras")  # type: ignore[attr-defined]
         state["meta"].pop(b"stored", None)  # type: ignore[attr-defined]
+        state["meta"].pop(b"unchecked", None)
         state["meta"].setdefault(b"alarms", b"")  # type: ignore[attr-defined]
         # A restore forgets at which index a lease was granted.
         state["leases"] = {id: value[4:24] for id, value in state["leases"].items()}
