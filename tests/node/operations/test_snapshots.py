@@ -96,6 +96,8 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
                     generator.observe(answer.response.header.revision)
     lease = ctl(node, "lease", "grant", "600").split()[1]
     ctl(node, "put", "leased", "1", "--lease", lease)
+    with Client(node.endpoint) as client:
+        client.publish({"typed": "no"}, metadata={"typed": "bool"})
     for words in (
         "role add r",
         "role grant-permission r readwrite k l",
@@ -134,6 +136,8 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
     assert keys <= set(stored)
     assert stamp.author and stamp_of(node, b"leased") == stamp
     assert stamp_of(node, min(keys)) == Stamp()
+    with Client(node.endpoint) as client:
+        assert client.get("typed", metadata=True).metadata == b"bool"
     etcd.start()  # the migration left etcd's data intact, so both have the same state
     assert facts(etcd)[:4] == facts(node)[:4]
     with (
