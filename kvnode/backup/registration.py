@@ -21,14 +21,14 @@ from kvnode.base.errors import RequestError
 from kvnode.base.versions import FORMAT_BACKUP_NAMES
 from kvnode.base.wire import protos
 from kvnode.client.client import Client
-from kvnode.proto.kvnodepb_pb2 import RevisionAtResponse, UpgradeStatusResponse
+from kvnode.client.results import RevisionAtResult, UpgradeStatusResult
 
 
 def register(client: Client, archive: Archive, backup: str) -> None:
     """Registers a backup, if the cluster can remember it. Errors: the client's, the storage's."""
     ask_format = protos.UpgradeStatusRequest.encode(linearizable=True)
     try:
-        status = UpgradeStatusResponse.FromString(client.call(Kind.UPGRADE_STATUS, ask_format))
+        status = UpgradeStatusResult.decode(client.call(Kind.UPGRADE_STATUS, ask_format))
         if status.format_in_force < FORMAT_BACKUP_NAMES:
             return
         client.call(
@@ -49,9 +49,7 @@ def foreign_backups(client: Client, registered: Sequence[str]) -> list[str]:
     response = client.call(
         Kind.REVISION_AT, protos.RevisionAtRequest.encode(now=True, backups=True)
     )
-    known = {
-        name.decode(errors="replace") for name in RevisionAtResponse.FromString(response).backups
-    }
+    known = {name.decode(errors="replace") for name in RevisionAtResult.decode(response).backups}
     # A name starts with its time. If the cluster's list is full, it may have forgotten older ones.
     forgotten_before = min(known) if len(known) >= BACKUP_NAMES_MAX else ""
     return [name for name in registered if name not in known and name > forgotten_before]

@@ -152,6 +152,8 @@ class RevisionAtResult(Response):
     now_ms: int
     store_id: Unsigned
     store_id_from_upgrade: bool
+    backups: list[bytes]
+    """The names of the store's last backups, if the request has asked for them."""
 
 
 class StoreIdentity(Result):

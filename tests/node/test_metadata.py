@@ -15,9 +15,11 @@ from kvnode import Client
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.storage import Folder
 from kvnode.backup.pipeline_source import ArchiveSource
+from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.cli.fault import EXIT_INTERRUPTED
 from kvnode.cli.main import run
+from kvnode.client.messages import publish_request
 from tests.support.files.archives import Following, hurry
 from tests.support.servers.node import Node
 
@@ -142,3 +144,24 @@ def test_make_mirror_copies_it_or_warns(
     is_kept = format == "4"
     assert found == {b"a": b"", b"b": b"B" * is_kept, b"d": b"D" * is_kept}
     assert capfd.readouterr().err.count("can't keep the keys' metadata") == (not is_kept)
+
+
+def test_it_is_refused_until_the_upgrade_is_finished(tmp_path: Path) -> None:
+    node = Node(tmp_path, env={"KVNODE_TEST_FORMAT": "3"})
+    with node:
+        pass
+    del node.env["KVNODE_TEST_FORMAT"]
+    with node, Client(node.endpoint, timeout=60) as client:
+        body = publish_request({b"k": b"no"}, [], 0, [], [], metadata={b"k": b"bool"})
+        for send in (
+            lambda: client.call(Kind.PUBLISH, body),
+            lambda: client.publish({"k": "no"}, metadata={"k": "bool"}),
+        ):
+            with pytest.raises(RequestError) as refused:
+                send()
+            assert refused.value.code == Code.NEEDS_UPGRADE
+        assert not client.supports_metadata() and not metadata_of(client)
+        client.publish({"k": "no"}, metadata={"k": b""})
+        assert run(["upgrade", "finish", f"--endpoints={node.endpoint}"]) == 0
+        client.publish({"k": "no"}, metadata={"k": "bool"})
+        assert metadata_of(client) == {b"k": b"bool"}

@@ -25,8 +25,9 @@ from kvnode.backup.files import archive, changes, merged_files, records
 from kvnode.backup.files.storage import Folder
 from kvnode.base.codes import Kind
 from kvnode.base.connections.authors import CERTIFICATE, grantor_of
-from kvnode.base.trees import TREE_LEASE_OWNERS, TREE_META
+from kvnode.base.trees import TREE_LEASE_OWNERS, TREE_LEASES, TREE_META, TREE_METADATA
 from kvnode.base.versions import FORMAT_FIRST
+from kvnode.base.wire import protos
 from kvnode.net.frames import ENTRY
 from kvnode.net.members import Member, StoreID, encode_members
 from kvnode.net.peers.peer_frames import HashReport, PeerFrame, incarnation_after
@@ -52,7 +53,7 @@ from kvnode.storage.snapshot import file_format
 from kvnode.storage.store import open_for_write
 from kvnode.storage.wal import state as log_state
 from tests.ext.memory_store import MemStore
-from tests.oracle.requests import Group, LeaseGrant, Put, Range, Txn
+from tests.oracle.requests import Group, LeaseGrant, Poison, Publish, Put, Range, Txn
 from tests.releases.stored import peer_payloads
 from tests.support.in_memory.state_machine import encode_entry, run
 
@@ -85,6 +86,7 @@ def samples(scratch: Path, plan: Path) -> dict[str, dict[str, Any]]:
         *_member_changes(),
         *_rare_entries(),
         *_format_3_entries(),
+        *_format_4_entries(),
         *_log_and_snapshot(),
         *_small_files(scratch / "data"),
         *_archive(scratch / "archive"),
@@ -206,6 +208,17 @@ def _format_3_entries() -> Iterator[Sample]:
         request = Txn((), (*[Range(b"k", b"l")] * passes, Put(b"a", b"")), ())
         code, _ = run(machine, request, format=3)
         yield Sample(f"code after {passes} passes", b"%d" % code, format=3)
+
+
+def _format_4_entries() -> Iterator[Sample]:
+    store = MemStore()
+    name = Poison(Kind.RECORD_BACKUP, protos.RecordBackupRequest.encode(name="name"))
+    requests = [LeaseGrant(7, 60), Publish((Put(b"k", metadata=b"type"),)), Put(b"k"), name]
+    Machine(store, 1, 1).apply(encode_entry(1, 1, [Group(requests)], format=4))
+    with store.begin_read() as txn:
+        for tree in (TREE_META, TREE_LEASES, TREE_METADATA):
+            rows = [key + value for key, value in txn.items(tree)]
+            yield Sample(f"tree {tree} after an entry of format 4", b"".join(rows), format=4)
 
 
 def _log_and_snapshot() -> Iterator[Sample]:

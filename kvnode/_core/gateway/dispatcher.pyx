@@ -13,7 +13,12 @@ from libc.stdint cimport uint32_t
 
 from kvnode._core.admission.memory_accounts cimport GO
 from kvnode._core.bytes.buf cimport kv_arena_free, kv_arena_init, kv_arena_reset, kv_slice
-from kvnode._core.codec.request_checks cimport RequestShape, check_range, inspect_request
+from kvnode._core.codec.request_checks cimport (
+    RequestShape,
+    check_range,
+    inspect_request,
+    sets_metadata,
+)
 from kvnode._core.codec.kv_messages cimport RangeReq, decode_range
 from kvnode._core.gateway.disk_pressure cimport PRESSURE_CRITICAL, disk_pressure_of, may_add_data
 from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_TXN
@@ -21,7 +26,7 @@ from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.kind_properties cimport is_batch, is_write
 
 from kvnode.base.limits import GRPC_OVERHEAD_BYTES, PUBLISH_MESSAGE_BYTES_MAX
-from kvnode.base.versions import FORMAT_LEASE_OWNERS
+from kvnode.base.versions import FORMAT_LEASE_OWNERS, FORMAT_METADATA
 
 
 cdef enum:
@@ -94,6 +99,9 @@ cdef class Dispatcher:
         # A purge is a revoke that checks the lease's owner. It may enter the Raft log only once the
         # format in force has lease owners.
         if kind == KIND_LEASE_PURGE and self.proposer.format < FORMAT_LEASE_OWNERS:
+            return CODE_NEEDS_UPGRADE
+        # An entry of an older format would write the values, and ignore their metadata.
+        if kind == KIND_PUBLISH and self.proposer.format < FORMAT_METADATA and sets_metadata(p, n):
             return CODE_NEEDS_UPGRADE
         if read_only:
             # The Txn needs no read index only if it has Ranges, and all of them are serializable.
