@@ -29,9 +29,10 @@ def parse_documents(text: str | None) -> str | list[int | str] | None:
     """Parses the value of --documents. Errors: Fault."""
     if text is None or text == "all":
         return text
-    if not re.fullmatch(r"\w[\w.+@-]{0,99}(,\w[\w.+@-]{0,99})*", text):
+    items = text.split(",")
+    if "all" in items or not all(re.fullmatch(r"\w[\w.+@-]{0,99}", item) for item in items):
         raise Fault("--documents must be all, or numbers and profiles such as 1,3", EXIT_ARGS)
-    return [int(item) if item.isdecimal() else item for item in text.split(",")]
+    return [int(item) if item.isdecimal() else item for item in items]
 
 
 def single_argument(args: Args) -> str:

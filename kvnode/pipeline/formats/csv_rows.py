@@ -29,7 +29,7 @@ _TITLES_MAX = 100
 
 
 class Header(NamedTuple):
-    """The header of a table, and how its rows are written. `line` is 0 if it has no rows."""
+    """The header of a table, and how its rows are written."""
 
     line: int
     names: list[str]
@@ -63,7 +63,7 @@ def find_header(start: str, fields: Collection[str] = ()) -> Header:
                     found.insert(0, found.pop())  # a title may be the name of a field too
                     break
         usable = (header for header in found if has_fields(header.names))
-        return next(usable, found[0] if found else Header(0, [], delimiter))
+        return next(usable, found[0] if found else Header(2 if declared else 1, [], delimiter))
 
     def rank(header: Header) -> tuple[bool, int, int]:
         # In `a;b, c`, the comma is a part of a name.

@@ -59,7 +59,7 @@ def read_csv(
 ) -> Iterator[Row | FormatError]:
     """Reads all `lines`. `start` is a copy of the first ones. Errors: FormatError."""
     first_line, _, delimiter, is_spaced = csv_rows.find_header(start, template.needed_fields)
-    rows = csv_rows.parse_rows(lines, delimiter, is_spaced, first_line or 1)
+    rows = csv_rows.parse_rows(lines, delimiter, is_spaced, first_line)
     line, cells = next((row for row in rows if not csv_rows.is_blank(row[1])), (0, []))
     if not cells:
         return
@@ -67,8 +67,8 @@ def read_csv(
     columns = _find_columns(header, line, template.needed_fields)
     key_columns = columns[: len(template.fields)]
     unnamed = [column for column, name in enumerate(header) if not name]
-    key_name = header[columns[0]]
-    repeated_names = key_name, f'"{key_name}"'
+    folded_header = [name.casefold() for name in header]
+    repeated_names = folded_header[columns[0]], f'"{folded_header[columns[0]]}"'
     fields: dict[str, str] = {}  # reused, which is faster than a new dict for each row
     for line, row in rows:
         # Spreadsheets quote the fields of TSV, but for many other programs a quote is data.
@@ -81,7 +81,8 @@ def read_csv(
             for column in key_columns:
                 cell = row[column] = row[column].strip(PADDING)
                 parts.append(cell.encode())
-            if row[columns[0]] in repeated_names and [*map(csv_rows.name_in, row)] == header:
+            may_be_header = row[columns[0]].casefold() in repeated_names
+            if may_be_header and [csv_rows.name_in(c).casefold() for c in row] == folded_header:
                 raise _RowError("the header is repeated, as in concatenated files; remove it")
             if template.value_field is not None:
                 value = (_encode if template.exact else str.encode)(row[columns[-1]])

@@ -29,7 +29,7 @@ _TAG_DIRECTIVE = re.compile(r"%TAG[ \t]+![\w!-]*[ \t]+[!-~]*")
 _DIRECTIVES_MAX = 100
 _DIRECTIVE_BYTES_MAX = 200
 _ODD_SPACE = "[\xa0\u1680\u2000-\u200b\u202f\u205f\u3000\ufeff]"
-ODD_SPACE_AS_SYNTAX = re.compile(f"(?:^-?|[: ])({_ODD_SPACE})|({_ODD_SPACE})$")
+ODD_SPACE_AS_SYNTAX = re.compile(f"(?:^-?|[: ])({_ODD_SPACE})|({_ODD_SPACE})(?:#|$)")
 """Finds a space that looks like a separator, but is a part of a value without quotes."""
 # libyaml skips a byte order mark before a line's content, but counts it as a column.
 _INDENTING_BOM = re.compile("\n\ufeff[ \t]*+[^#\r\n]")

@@ -94,6 +94,8 @@ class Merged:
         for name, child in node.value.items():
             target = level
             for part in self._split(name, is_root) if has_keys and "/" in name else (name,):
+                if depth is None and self._shape.json_depth is None and not target.map:
+                    target.map = replace(child, kind=MAP)  # env has no other way to write a map
                 target = target.below.get(part) or target.below.setdefault(part, _Level())
             self._fill(target, child, None if depth is None else depth + 1)
 

@@ -140,11 +140,13 @@ def test_what_a_shell_sees(store: StoreUnderTest) -> None:
         words = [*CLI, *command.split()]
         return subprocess.check_output(words, stderr=subprocess.STDOUT, text=True, timeout=60)
 
-    Path("a.yml").write_text("TF_VAR_my-zone: ENC(a)")
+    Path("a.yml").write_text("TF_VAR_my-zone: a")
+    write_files("c", {"a.yml": "a: 1", "notes.txt": ""})
+    run("import a.yml --prefix /p")
     for command in "validate", "import --dry-run", "import":
-        assert run(f"{command} a.yml --prefix /p").splitlines()[-1].startswith("Warning: a.yml:1")
+        assert run(f"{command} c --prefix /q").splitlines()[-1].startswith("Warning: c/notes.txt")
     assert "see --keep-names" in run("exec --prefix /p -- true")
-    assert run("exec --prefix /p --keep-names -- printenv TF_VAR_my-zone") == "ENC(a)\n"
+    assert run("exec --prefix /p --keep-names -- printenv TF_VAR_my-zone") == "a\n"
     assert "a shell can't set" in store.run("export --prefix /p --format env --keep-names", 1)
     store.put({"/exact/a": '"b"'})
     assert "keep their quotes" in run("exec --prefix /exact -- true")

@@ -85,6 +85,13 @@ def test_a_file_cannot_hide_a_key_from_the_schema(name: str, text: str) -> None:
     assert problem.startswith(f"{name}:1: ") and "a.yml:1" in problem
 
 
+@pytest.mark.parametrize("override", [False, True])
+def test_the_slashes_in_an_env_file_are_levels_for_a_schema(override: bool) -> None:
+    write_files(".", {"a.env": "db/port=x"})
+    schema = {"properties": {"db": {"properties": {"port": {"type": "integer"}}}}}
+    assert "db/port does not match" in problems("a.env", schema=schema, override=override)[0]
+
+
 def test_an_unexpected_name_is_reported_where_it_is() -> None:
     write_files(".", {"a.yml": "port: 80", "b.yml": "hosts: []\ntypo: 1"})
     assert problems(["a.yml", "b.yml"], schema=SCHEMA, override=True)[0].startswith("b.yml:2: ")
@@ -358,6 +365,7 @@ def test_the_limit_on_dotted_names(monkeypatch: pytest.MonkeyPatch) -> None:
     ("format", "key", "value"),
     [
         ("env", "a", b"\xe4"),
+        ("env", "a", b"b\r\n"),
         ("yaml", "a\u200b", b""),
         ("json", "a\xa0", b""),
         ("files", ".kvnode.yaml", b""),

@@ -81,7 +81,7 @@ def list_files(files: Files, shape: Shape) -> Listing:
     unused = [
         pattern
         for pattern in files.shape.ignore
-        if not re.fullmatch(r"\*\.\w+", pattern)  # a source need not have each type of file
+        if not re.fullmatch(r"(\*\.\w+)?", pattern)  # a source need not have each type of file
         and not any(folder_rules.has_used(pattern) for folder_rules, _ in rules.values())
     ]
     if unused and not finder.problems:

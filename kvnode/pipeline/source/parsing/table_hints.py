@@ -100,7 +100,7 @@ def _is_consul_value(value: object) -> bool:
 
 def _csv_rows(start: str, header: csv_rows.Header) -> Iterator[_Row]:
     lines = StringIO(start, newline="")
-    rows = csv_rows.parse_rows(lines, header.delimiter, header.is_spaced, header.line or 1)
+    rows = csv_rows.parse_rows(lines, header.delimiter, header.is_spaced, header.line)
     with suppress(FormatError):
         for _, row in islice(rows, 1, None):
             if len(row) == len(header.names) and not csv_rows.is_blank(row):

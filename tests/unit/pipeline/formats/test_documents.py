@@ -87,6 +87,7 @@ VALID = [
         {"A": r"a\\b\n", "B": r"it's\\", "C": r"a\b", "D": "x='y'"},
     ),
     ("a.json", '[{"key":"d/","flags":0,"value":""},{"key":"d/e/","flags":0,"value":null}]', {}),
+    ("a.env", 'A="x\r\ny"\r\n', {"A": "x\ny"}),
     ("a.env", "A= # comment\nB=#x", {"A": "", "B": "#x"}),
     (
         "a.env",
@@ -188,6 +189,7 @@ def test_values_are_stored_as_written(
         ("a.yml", "a:\n\tb: secret", [2], "a tab"),
         ("a.yml", "a: 1\nb:\xa0secret\nc: 1", [2], "U+00A0"),
         ("a.yml", "a:\n  b:\xa0secret", [2], "U+00A0"),
+        ("a.yml", "a: 1\nb: 2\xa0# secret", [2], "U+00A0"),
         ("a.yml", "a:\n  -\xa0secret", [2], "U+00A0"),
         ("a.yml", "a:\n\ufeffb: secret", [2], "U+FEFF"),
         ("a.json", '{"a": 1,\n}', [1], "trailing comma"),

@@ -99,6 +99,7 @@ def test_numbers_keep_their_digits(name: str, frame: str, number: str) -> None:
         ("a.csv", ",sku,\n0,1,secret", 2, "column 3 has a value but no name"),
         ("a.csv", "sku,b\nsecret", 2, "number of fields is 1"),
         ("a.csv", "sku,b\n1,secret,", 2, "number of fields is 3"),
+        ("a.csv", "sku,b\n1,2\nSKU, B", 3, "header is repeated"),
         ("a.csv", "sku,b\n1,2\nsku,b", 3, "header is repeated"),
         ("a.csv", "\ufeffsku,b\n1,2\n\ufeffsku,b", 3, "header is repeated"),
         ("a.csv", '\ufeff"sku"\n1\n\ufeff"sku"', 3, "header is repeated"),
