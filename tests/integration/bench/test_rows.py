@@ -112,7 +112,7 @@ def test_publishing_keeps_rows_that_were_not_measured_again(root: Path) -> None:
 
 def test_planned_operations_are_published_as_sums_and_maxima(root: Path) -> None:
     def run(row: str, failed: int, wait: float) -> Run:
-        return Run(row, "", 0, 1, Costs(failed=Counter(error=failed), longest_wait_seconds=wait))
+        return Run(row, "", 1, Costs(failed=Counter(error=failed), longest_wait_seconds=wait))
 
     etcd = [run("Backup", 0, 0.1), run("Backup", 0, 0.1), run("Backup", 3, 7)]
     kvnode = [run("Backup", 1, 0.2), run("Backup", 1, 0.1), run("Rolling upgrade", 0, 0.3)]
