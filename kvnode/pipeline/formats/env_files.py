@@ -34,7 +34,9 @@ _UNKNOWN_REFERENCE = (
 
 def parse(source: Input) -> Parsed:
     """Errors: FormatError."""
-    whole = source.text.replace("\r\n", "\n")  # also inside quotes, as dotenv and Node do
+    whole = source.text
+    if whole.count("\r\n") == whole.count("\n"):  # saved on Windows, so no CR is data
+        whole = whole.replace("\r\n", "\n")
     blanked = _LEADING_BOMS.sub(lambda boms: " " * len(boms[0]), whole)
     if spaces := re.search(r"[^\S\r\n]{500}", blanked):  # the parser would take quadratic time
         raise FormatError(line_at(whole, spaces.start()), "500 or more spaces in a row")
@@ -108,11 +110,6 @@ def _quote(name: bytes, value: bytes) -> bytes:
     quote, and the parser treats a doubled or final backslash as an escape. Double quotes can hold
     those, but there a shell expands $ and `. A value with both kinds is refused.
     """
-    if b"\r\n" in value:
-        raise PipelineError(
-            f"the value of {name.decode()} has CRLF, which is read back as LF; "
-            "export JSONL, or --exclude its key"
-        )
     if re.fullmatch(rb"[\w@%+=:,./-]*", value):
         return value
     if not re.search(rb"'|\\\\|\\\Z", value):

@@ -365,7 +365,6 @@ def test_the_limit_on_dotted_names(monkeypatch: pytest.MonkeyPatch) -> None:
     ("format", "key", "value"),
     [
         ("env", "a", b"\xe4"),
-        ("env", "a", b"b\r\n"),
         ("yaml", "a\u200b", b""),
         ("json", "a\xa0", b""),
         ("files", ".kvnode.yaml", b""),
