@@ -76,6 +76,7 @@ class Upgrade:
         self.trial = trial
         self.old = old
         self.gateways = gateways
+        self.is_finished = False
         with cluster.root_client(cluster.leader()) as root:
             self.store_id = root.store_identity().store_id
         self.old_archiver = old.adopt(ArchiverProcess("archive", cluster.urls()))
@@ -117,6 +118,7 @@ class Upgrade:
                 )
             revision = min(root.range("r/").header.revision for root in roots)
             assert len({root.hash_kv(revision).hash for root in roots}) == 1
+            assert {root.supports_metadata() for root in roots} == {self.is_finished}
             assert len({len(root.role_get("app").permissions) for root in roots}) == 1
 
     def check_versions(self, *builds: Build) -> None:
@@ -167,6 +169,7 @@ class Upgrade:
         self.new_archiver.start()
         try:
             assert f"Format {FORMAT} is in force" in NEW.output(FINISH)
+            self.is_finished = True
             self.check_under_leader(self.cluster.nodes[1])
             self.check_archive(NEW)
         finally:
@@ -211,6 +214,21 @@ def cluster(
         made.kill()
 
 
+def check_metadata(cluster: SecureCluster) -> None:
+    """A member that has missed the publication gets the metadata with the leader's snapshot."""
+    lagging, *others = cluster.nodes
+    lagging.stop()
+    before = generation(lagging)
+    with cluster.root_client(others[0]) as root:
+        root.publish({"typed": "no"}, metadata={"typed": "bool"})
+        cut_logs(cluster, others, root)
+    lagging.start()
+    wait_until(lambda: generation(lagging) > before, "the snapshot is installed")
+    with cluster.root_client(lagging) as root:
+        root.put("typed", "yes")
+        assert root.get("typed", metadata=True).metadata == b"bool"
+
+
 @pytest.mark.parametrize("gateways", [1, 4])
 def test_upgrade_finish_and_downgrade(cluster: SecureCluster, old: Build, gateways: int) -> None:
     app = {"tls": cluster.app_credentials, "user": "app", "password": PASSWORD}
@@ -224,6 +242,7 @@ def test_upgrade_finish_and_downgrade(cluster: SecureCluster, old: Build, gatewa
             upgrade.go_back()
             upgrade.check_under_leader(cluster.nodes[0])
         upgrade.finish()
+    check_metadata(cluster)
     cluster.stop()
     cluster.fsck()
     NEW.output("kvnode snapshot restore before.db --data-dir restored")
@@ -263,6 +282,13 @@ def test_each_version_accepts_the_plans_undos_and_backups_of_the_other(
             assert "1 added" in reader.output(f"kvnode import --plan {name}.plan")
             writer.output("kvnode top; kvnode backup --archive backups")
         reader.output(f"kvnode backup restore --archive backups --data-dir {name}")
+
+
+def test_metadata_is_not_sent_to_a_node_that_would_ignore_it(node: Node) -> None:
+    with node, Client(os.environ["KVNODE_ENDPOINTS"], timeout=60) as client:
+        with pytest.raises(KvnodeError, match="newer data format"):
+            client.publish({"k": "no"}, metadata={"k": "bool"})
+        assert client.get("k", metadata=True) is None
 
 
 # --- the WAL --------------------------------------------------------------------------------------

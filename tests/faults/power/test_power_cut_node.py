@@ -20,15 +20,19 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import cycle
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from itertools import count, cycle
 from pathlib import Path
 
 import pytest
 
 from kvnode._core.state.machine import Machine
+from kvnode.backup.registration import foreign_backups
 from kvnode.base.codes import Kind
 from kvnode.base.errors import KvnodeError
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
+from kvnode.base.wire import protos
 from kvnode.client.client import Client
 from kvnode.raft.codec import entry_parts
 from kvnode.storage.flusher import FlushPolicy
@@ -387,3 +391,66 @@ def test_the_harness_catches_a_broken_node(disk: CutDisk, tmp_path: Path, bug: s
     finally:
         bench.close()
     print(f"\n{bug}: {caught.value}")
+
+
+# --- upgrades -------------------------------------------------------------------------------------
+
+
+@dataclass
+class Operator:
+    """Finishes the upgrade, and then uses the new format until the node is gone."""
+
+    endpoint: str
+    is_finished: bool = False
+    acknowledged: int = 0
+
+    def work(self) -> None:
+        with (
+            contextlib.suppress(KvnodeError),
+            Client(self.endpoint, timeout=5, session=False) as client,
+        ):
+            client.call(Kind.UPGRADE_FINISH, b"")
+            self.is_finished = True
+            for number in count(self.acknowledged + 1):
+                text = b"%06d" % number
+                client.publish({b"typed": text}, metadata={b"typed": text})
+                client.put(b"typed", text, lease=client.grant(3600))
+                client.call(Kind.RECORD_BACKUP, protos.RecordBackupRequest.encode(name=text))
+                self.acknowledged = number
+
+    def check(self) -> None:
+        with Client(self.endpoint, timeout=60) as client:
+            assert client.supports_metadata() or not self.is_finished
+            kv = client.get(b"typed", metadata=True)
+            assert kv is None or kv.metadata == kv.value
+            if self.acknowledged:
+                assert int(kv.value) >= self.acknowledged
+                assert not foreign_backups(client, [f"{self.acknowledged:06}"])
+
+
+@pytest.mark.slow(seconds=60)
+@pytest.mark.parametrize("seed", range(3))
+def test_an_upgrade_survives_power_cuts(disk: CutDisk, tmp_path: Path, seed: int) -> None:
+    with (
+        contextlib.closing(Bench(disk, tmp_path, keys=5000, seed=seed)) as bench,
+        ThreadPoolExecutor() as pool,
+    ):
+        bench.node.env["KVNODE_TEST_FORMAT"] = "3"
+        bench.preload()
+        del bench.node.env["KVNODE_TEST_FORMAT"]
+        operator = Operator(bench.node.endpoint)
+        for more in (0, 0, 3, 40):
+            bench.start()
+            bench.check(full=False)
+            operator.check()
+            bench.load()
+            goal = operator.acknowledged + more
+            working = pool.submit(operator.work)
+            bench.wait_answers(bench.rng.choice((1, 5, 20)))
+            wait_until(lambda goal=goal: operator.acknowledged >= goal, pause=0.002)
+            bench.cut("plain")
+            working.result()
+            bench.node.fsck()
+        bench.start()
+        bench.check(full=False)
+        operator.check()
