@@ -13,12 +13,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvnode._core.state.backup_names import BACKUP_NAMES_MAX
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.records import Registration, write_record
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
-from kvnode.base.versions import FORMAT_BACKUP_NAMES
+from kvnode.base.versions import BACKUP_NAMES_MAX, FORMAT_BACKUP_NAMES
 from kvnode.base.wire import protos
 from kvnode.client.client import Client
 from kvnode.client.results import RevisionAtResult, UpgradeStatusResult

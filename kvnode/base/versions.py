@@ -57,6 +57,9 @@ FORMAT_GRANT_INDEX = 4
 FORMAT_BACKUP_NAMES = 4
 """From this format on, a store remembers the names of its backups (_core/state/backup_names)."""
 
+BACKUP_NAMES_MAX = 256
+"""It remembers this many. All members must agree on that, so another number needs a format."""
+
 
 def require_readable(what: str, format: int) -> None:
     """Raises NewerFormatError if this kvnode can't read `what`, which has this format."""

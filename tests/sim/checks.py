@@ -460,10 +460,12 @@ class Checks:
                 self.sim.world.count(Effect.NOSPACE_RAISED if raises else Effect.NOSPACE_CLEARED)
             return Alarm(asked.action, asked.memberID, asked.alarm, Kind.AUTOMATIC_ALARM)
         if kind == Kind.LEASE_REVOKE:
-            return LeaseRevoke(pb.LeaseRevokeRequest.FromString(body).ID)
+            revoke = pb.LeaseRevokeRequest.FromString(body)
+            return LeaseRevoke(revoke.ID, revoke.granted_before)
         if kind == Kind.LEASE_CHECKPOINT:
-            points = pb.LeaseCheckpointRequest.FromString(body).checkpoints
-            return LeaseCheckpoint(tuple((point.ID, point.remaining_TTL) for point in points))
+            message = pb.LeaseCheckpointRequest.FromString(body)
+            points = tuple((point.ID, point.remaining_TTL) for point in message.checkpoints)
+            return LeaseCheckpoint(points, message.granted_before)
         if kind == Kind.SESSION_OPEN:
             opening = kvnodepb.SessionOpen.FromString(body)
             return SessionOpen(opening.session, opening.gateway)

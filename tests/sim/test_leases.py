@@ -193,7 +193,7 @@ def test_the_last_voter_knows_the_leases_that_the_other_has_granted(sim: FaultFr
 
 
 @pytest.mark.parametrize("members", [1])
-def test_no_keep_alive_succeeds_while_a_revoke_of_its_reused_id_is_in_the_log(
+def test_a_keep_alive_succeeds_while_the_expiry_of_its_predecessor_is_in_the_log(
     sim: FaultFreeCluster,
 ) -> None:
     sim.wait(TTL - 0.5)
@@ -205,11 +205,11 @@ def test_no_keep_alive_succeeds_while_a_revoke_of_its_reused_id_is_in_the_log(
     sim.until(lambda: sim.first.consensus.leases.appended, 1)
     sim.first.applier.thaw()
     sim.wait(0.1)
-    assert sim.has_lease() and result(sim, keep_alive(sim.first)) == 0
-    sim.until(lambda: not sim.has_lease(), 3)
+    assert sim.has_lease() and result(sim, keep_alive(sim.first)) == TTL
+    sim.until(lambda: not sim.first.consensus.leases.appended, 3)
+    assert sim.has_lease()
 
 
-@pytest.mark.xfail(strict=True, reason="a revoke names only an ID: see docs/internals/leases.md")
 def test_a_lease_outlives_the_expiry_of_an_earlier_one_with_its_id(sim: FaultFreeCluster) -> None:
     sim.wait(TTL - 0.5)
     sim.first.applier.frozen = True

@@ -17,9 +17,9 @@ from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK
 from kvnode._core.storage.store cimport TREE_META, StoreTxn, store_get, store_put, txn_is_open
 from kvnode._core.txn.state_hash cimport EVENT_BACKUP_NAME, fold_event_with_data
 
-# These are part of the Raft log format.
-BACKUP_NAMES_MAX = 256
-cdef size_t name_bytes_max = 64
+from kvnode.base.versions import BACKUP_NAMES_MAX
+
+cdef size_t name_bytes_max = 64  # part of the Raft log format
 
 cdef kv_slice KEY = kv_slice(<const uint8_t *>b"backups", 7)
 
