@@ -100,6 +100,9 @@ class FakeNode:
         header.CopyFrom(HEADER)
         return header
 
+    def snapshot(self) -> Code:
+        return Code.UNAVAILABLE
+
     def history_start(self) -> tuple[int, int]:
         return 1, 0
 
