@@ -33,10 +33,13 @@ OURS: tuple[Any, ...] = (
 Field = descriptor_pb2.FieldDescriptorProto
 Facts = dict[str, Any]
 ADDED_FIELDS = {
-    "mvccpb.KeyValue": {1000},
-    "etcdserverpb.RangeRequest": {1000, 1001},
+    "mvccpb.KeyValue": {1000, 1001},
+    "etcdserverpb.PutRequest": {1000},
+    "etcdserverpb.RangeRequest": {1000, 1001, 1002},
     "etcdserverpb.RangeResponse": {1000},
-    "etcdserverpb.WatchCreateRequest": {1000},
+    "etcdserverpb.WatchCreateRequest": {1000, 1001},
+    "etcdserverpb.LeaseRevokeRequest": {1000},
+    "etcdserverpb.LeaseCheckpointRequest": {1000},
     "etcdserverpb.StatusRequest": {1000},
     "etcdserverpb.StatusResponse": {1000, 1001},
 }
