@@ -281,7 +281,7 @@ def test_a_rollback_in_the_console(store: StoreUnderTest, member: bool) -> None:
 def test_make_mirror_says_where_it_stopped(store: StoreUnderTest, what: str, status: int) -> None:
     first, second, _ = (store.client.put(f"/m/{name}", "1").revision for name in "abc")
     words = f"make-mirror --prefix /m/ --dest-prefix /n/ --rev {first}"
-    with losing(store, Loss(what, member=True, number=2), "txn") as url:
+    with losing(store, Loss(what, member=True, number=2)) as url:
         printed = store.run(f"{words} {url}", status)
     assert f"--rev {second + (status == PARTIAL)}" in printed and "nothing was" not in printed
     assert "/n/a" in store.contents() and "/n/c" not in store.contents()
