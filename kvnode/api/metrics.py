@@ -6,6 +6,9 @@ counted there, and has a numbered *series* for each combination of labels.
 `_core/shared/metrics.py` lists the metrics. This module adds up the counted ones, and computes the
 values of the others.
 
+A page has about 2,000 samples, so the text before each value, its *selector*, is formatted once and
+kept. The values are read for each scrape.
+
 prometheus_client is not used: it renames counters that don't end in `_total`, and importing it
 takes 20 ms and 3 MiB.
 
@@ -16,13 +19,14 @@ Invariants:
 
 from __future__ import annotations
 
+import functools
 import json
 import math
+import operator
 import time
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import accumulate
+from itertools import accumulate, repeat
 
 from kvnode import __version__
 from kvnode._core.shared import metrics
@@ -69,6 +73,13 @@ class MetricReadings:
     """--metrics=extensive. Without it etcd has no RPC_TIME, and its alert on that stays quiet."""
 
 
+Labels = tuple[tuple[str, str], ...]
+
+TEXTS_KEPT = 1024
+"""By each function that formats them. Some labels are the ids of members, which come and go."""
+
+
+@functools.lru_cache(TEXTS_KEPT)
 def _format_number(value: float) -> str:
     """Format a number. As in Go, values from a million on have an exponent."""
     text = repr(float(value))
@@ -78,42 +89,60 @@ def _format_number(value: float) -> str:
     return text.replace("inf", "+Inf")
 
 
+@functools.lru_cache(TEXTS_KEPT)
+def _selector(name: str, labels: Labels) -> str:
+    """Return the start of a sample's line. Each line starts with the end of the previous one."""
+    pairs = ",".join(f"{key}={json.dumps(value)}" for key, value in sorted(labels))
+    return f"\n{name}{{{pairs}}} " if labels else f"\n{name} "
+
+
+@functools.lru_cache(TEXTS_KEPT)
+def _histogram_selectors(histogram: Histogram, labels: Labels) -> list[str]:
+    bounds = map(_format_number, [*histogram.bounds, math.inf])
+    buckets = [_selector(f"{histogram.name}_bucket", (*labels, ("le", bound))) for bound in bounds]
+    return buckets + [_selector(histogram.name + suffix, labels) for suffix in ("_sum", "_count")]
+
+
+_HEADINGS = {
+    metric: f"\n# HELP {metric.name} {metric.help}\n# TYPE {metric.name} {metric.kind}"
+    for metric in metrics.TABLE
+}
+
+
 class MetricsPage:
     """The samples of one scrape."""
 
     def __init__(self) -> None:
-        self.lines: dict[Metric, list[str]] = {
-            metric: [f"# HELP {metric.name} {metric.help}\n# TYPE {metric.name} {metric.kind}\n"]
-            for metric in metrics.TABLE
-        }
+        self.texts = dict(_HEADINGS)
 
-    def add(self, metric: Metric, value: float, suffix: str = "", /, **labels: str) -> None:
-        pairs = ",".join(f"{key}={json.dumps(labels[key])}" for key in sorted(labels))
-        selector = f"{{{pairs}}}" if labels else ""
-        self.lines[metric].append(f"{metric.name}{suffix}{selector} {_format_number(value)}\n")
+    def add(self, metric: Metric, value: float, /, **labels: str) -> None:
+        self.texts[metric] += _selector(metric.name, tuple(labels.items())) + _format_number(value)
+
+    def add_all(self, metric: Metric, selectors: Collection[str], values: Iterable[float]) -> None:
+        """Add a sample for each selector."""
+        parts = [""] * (2 * len(selectors))
+        parts[::2] = selectors
+        parts[1::2] = map(_format_number, values)
+        self.texts[metric] += "".join(parts)
 
     def omit(self, metric: Metric) -> None:
         """Leave out a metric, including its help text."""
-        del self.lines[metric]
+        del self.texts[metric]
 
-    def add_histogram(
-        self,
-        metric: Metric,
-        bounds: Sequence[float],
-        counts: Sequence[int],
-        total: float,
-        /,
-        **labels: str,
-    ) -> None:
-        """Add one series. `counts` has an item for each bound, and one for larger values."""
-        for bound, count in zip([*bounds, math.inf], accumulate(counts), strict=True):
-            self.add(metric, count, "_bucket", **labels, le=_format_number(bound))
-        self.add(metric, total, "_sum", **labels)
-        self.add(metric, sum(counts), "_count", **labels)
+    def add_histogram(self, histogram: Histogram, cells: Sequence[int], /, **labels: str) -> None:
+        """Add one series. `cells` has a count for each bound, one for larger values, and a sum."""
+        buckets = list(accumulate(cells[:-1]))
+        selectors = _histogram_selectors(histogram, tuple(labels.items()))
+        self.add_all(histogram, selectors, [*buckets, cells[-1] / histogram.unit, buckets[-1]])
 
 
-def _column_sums(rows: Iterable[Sequence[int]]) -> list[int]:
-    return [sum(column) for column in zip(*rows, strict=True)]
+def _sum_used(regions: Sequence[Region], meter: Meter) -> dict[int, list[int]]:
+    """Return the sums of all regions' cells by series, except for series that are all 0."""
+    sums: dict[int, list[int]] = {}
+    for region in regions:
+        for series, cells in region.read_used(meter).items():
+            sums[series] = list(map(operator.add, sums[series], cells)) if series in sums else cells
+    return sums
 
 
 def _series(meter: Meter, readings: MetricReadings) -> dict[int, Mapping[str, str]]:
@@ -127,21 +156,18 @@ def _series(meter: Meter, readings: MetricReadings) -> dict[int, Mapping[str, st
 
 
 def _add_counted(page: MetricsPage, meter: Meter, readings: MetricReadings) -> None:
+    sums = _sum_used(readings.regions, meter)
     for series, labels in _series(meter, readings).items():
-        parts = [region.read(meter, series) for region in readings.regions]
-        *counts, total = _column_sums(parts)
-        if meter.labels and not total and not any(counts):
+        if meter.labels and series not in sums:
             continue
         if isinstance(meter, Histogram):
-            page.add_histogram(meter, meter.bounds, counts, total / meter.unit, **labels)
-        elif meter is metrics.LAST_PROBE:
-            (latest,) = max(parts)
-            page.add(meter, latest % 2, **labels)
-        elif meter in OF_FULLEST_GATEWAY:
-            (largest,) = max(parts)
-            page.add(meter, largest, **labels)
+            cells = sums.get(series) or [0] * (len(meter.bounds) + 2)
+            page.add_histogram(meter, cells, **labels)
+        elif meter is metrics.LAST_PROBE or meter in OF_FULLEST_GATEWAY:
+            (largest,) = max(region.read(meter, series) for region in readings.regions)
+            page.add(meter, largest % 2 if meter is metrics.LAST_PROBE else largest, **labels)
         else:
-            page.add(meter, total / meter.unit, **labels)
+            page.add(meter, sums.get(series, [0])[0] / meter.unit, **labels)
 
 
 def _add_member(page: MetricsPage, readings: MetricReadings) -> None:
@@ -208,36 +234,49 @@ def _grpc_type(rpc: Rpc) -> str:
     return "server_stream" if rpc.server_streams else "unary"
 
 
+_RPC_LABELS = {
+    metrics.RPC_SERIES[path]: {
+        "grpc_type": _grpc_type(rpc),
+        "grpc_service": rpc.service,
+        "grpc_method": rpc.name,
+    }
+    for path, rpc in sorted(RPCS.items())
+}
+"""By series."""
+
+
+@functools.cache
+def _rpc_selectors(meter: Meter) -> dict[int, str]:
+    """Return the selectors of a counter, by series. In RPCS_HANDLED, an RPC has one per code."""
+    codes: Sequence[Labels] = [()]
+    if meter is metrics.RPCS_HANDLED:
+        codes = [(("grpc_code", name),) for name in metrics.GRPC_CODE_NAMES]
+    return {
+        series * len(codes) + number: _selector(meter.name, (*labels.items(), *code))
+        for series, labels in _RPC_LABELS.items()
+        for number, code in enumerate(codes)
+    }
+
+
 def _add_rpcs(page: MetricsPage, gateways: Sequence[Region]) -> None:
-    def read(meter: Meter, series: int) -> list[int]:
-        return _column_sums(region.read(meter, series) for region in gateways)
+    def totals_of(counter: Meter) -> dict[int, int]:
+        return {series: total for series, (total,) in _sum_used(gateways, counter).items()}
 
-    def read_counter(meter: Meter, series: int) -> int:
-        return read(meter, series)[0]
-
-    add = page.add
-    started: Counter[str] = Counter()
-    for path, rpc in sorted(RPCS.items()):
-        series = metrics.RPC_SERIES[path]
-        kind = _grpc_type(rpc)
-        labels = {"grpc_type": kind, "grpc_service": rpc.service, "grpc_method": rpc.name}
-        for meter in (metrics.RPCS_STARTED, metrics.MESSAGES_RECEIVED, metrics.MESSAGES_SENT):
-            add(meter, read_counter(meter, series), **labels)
-        first_series = series * len(metrics.GRPC_CODE_NAMES)  # each RPC has one for each code
-        for code_series, code in enumerate(metrics.GRPC_CODE_NAMES, first_series):
-            handled = read_counter(metrics.RPCS_HANDLED, code_series)
-            add(metrics.RPCS_HANDLED, handled, **labels, grpc_code=code)
-        times = metrics.RPC_TIME
-        *counts, total = read(times, series)
-        if any(counts):
-            page.add_histogram(times, times.bounds, counts, total / times.unit, **labels)
-        calls = read_counter(metrics.RPCS_STARTED, series)
-        started["unary" if kind == "unary" else "stream"] += calls
+    messages = metrics.MESSAGES_RECEIVED, metrics.MESSAGES_SENT
+    for meter in (metrics.RPCS_STARTED, metrics.RPCS_HANDLED, *messages):
+        selectors = _rpc_selectors(meter)
+        page.add_all(meter, selectors.values(), map(totals_of(meter).get, selectors, repeat(0)))
+    times, calls = _sum_used(gateways, metrics.RPC_TIME), totals_of(metrics.RPCS_STARTED)
+    started = {"unary": 0, "stream": 0}
+    for series, labels in _RPC_LABELS.items():
+        if series in times:
+            page.add_histogram(metrics.RPC_TIME, times[series], **labels)
+        started["unary" if labels["grpc_type"] == "unary" else "stream"] += calls.get(series, 0)
     for kind, count in started.items():
         if count:
-            add(metrics.CLIENT_REQUESTS, count, type=kind, client_api_version="unknown")
+            page.add(metrics.CLIENT_REQUESTS, count, type=kind, client_api_version="unknown")
     for meter in (metrics.GRPC_RECEIVED_BYTES, metrics.GRPC_SENT_BYTES):
-        add(meter, sum(read_counter(meter, series) for series in metrics.RPC_SERIES.values()))
+        page.add(meter, sum(map(totals_of(meter).get, _RPC_LABELS, repeat(0))))
 
 
 def render(readings: MetricReadings) -> bytes:
@@ -251,7 +290,7 @@ def render(readings: MetricReadings) -> bytes:
     _add_rpcs(page, readings.regions[GATEWAY:])
     if not readings.is_extensive:
         page.omit(metrics.RPC_TIME)
-    return "".join(line for lines in page.lines.values() for line in lines).encode()
+    return ("".join(page.texts.values()).removeprefix("\n") + "\n").encode()
 
 
 def encode_probe(time_ns: int, good: bool) -> int:

@@ -28,6 +28,9 @@ class FakeRegion:
         width = len(meter.bounds) + 2 if isinstance(meter, Histogram) else 1
         return self.cells.get((meter, series), [0] * width)
 
+    def read_used(self, meter: Meter) -> dict[int, list[int]]:
+        return {series: cells for (own, series), cells in self.cells.items() if own is meter}
+
     def peers(self) -> dict[int, int]:
         return self.peer_series
 

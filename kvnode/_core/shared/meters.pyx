@@ -310,3 +310,16 @@ cdef class Region:
         """Returns the cells of a series: one value, or a histogram's counts and then its sum."""
         cdef const uint64_t *cells = cells_of(meter, self.cells, series)
         return [kv_meter_load(cells + i) for i in range(meter.width)]
+
+    def read_used(self, Meter meter not None) -> dict:
+        """Returns the cells of each series in which any is not 0, by its number."""
+        cdef const uint64_t *cells
+        cdef size_t series, i
+        used = {}
+        for series in range(meter.series_count):
+            cells = cells_of(meter, self.cells, series)
+            for i in range(meter.width):
+                if kv_meter_load(cells + i):
+                    used[series] = self.read(meter, series)
+                    break
+        return used

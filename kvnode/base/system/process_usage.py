@@ -18,7 +18,6 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from pathlib import Path
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 # Positions in /proc/PID/stat, counted from the field after the name.
@@ -96,8 +95,8 @@ def read_usage(pids: Mapping[str, int]) -> ProcessUsage:
 
 def _read(path: str) -> str:
     """Returns "" for a file that a sandbox hides, or whose process has exited."""
-    with suppress(OSError):
-        return Path(path).read_text(errors="replace")
+    with suppress(OSError), open(path, "rb", buffering=0) as file:
+        return file.readall().decode(errors="replace")
     return ""
 
 

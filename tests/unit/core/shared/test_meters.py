@@ -59,6 +59,7 @@ def test_a_region_is_read_by_others_and_survives_its_writer(path: str) -> None:
     assert region.process_id == pid
     assert region.read(metrics.PUTS) == [7]
     assert region.read(metrics.WATCHERS) == [9]
+    assert (region.read_used(metrics.PUTS), region.read_used(metrics.TXNS)) == ({0: [7]}, {})
     assert region.read(metrics.WAL_FSYNC_TIME) == [0, 3] + [0] * 13 + [4_500_000]
     again = write(path, meters.GATEWAY + 1, "PUTS.add(5)")
     assert region.process_id == again != pid
