@@ -33,7 +33,7 @@ flags:
   # The oldest history is discarded above this size. "0" leaves compaction to the clients.
   auto-compaction-mode: size
   auto-compaction-retention: 256MiB
-  # The processes that serve clients. Use one for every two cores and 4 GiB in `resources`.
+  # The processes that serve clients. From 4 cores on, use one per core and 2 GiB in `resources`.
   gateways: 1
 
 backup:

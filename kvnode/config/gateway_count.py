@@ -12,9 +12,9 @@ from dataclasses import replace
 from kvnode.base.limits import GIB
 from kvnode.config.node_config import Config
 
-GATEWAYS_MAX = 4
-CORES_PER_GATEWAY = 2
-BYTES_PER_GATEWAY = 4 * GIB
+GATEWAYS_MAX = 8
+CORES_MIN = 4  # with fewer, consensus and the applier need the cores that one gateway leaves
+BYTES_PER_GATEWAY = 2 * GIB  # its clients may take half, which leaves the rest to the page cache
 REPORTED_PART = 0.9  # the firmware and the kernel reserve up to a tenth of a machine's memory
 
 
@@ -23,7 +23,9 @@ def with_default_gateways(config_for: Callable[[int], Config], cores: float) -> 
     sole = config_for(1)
     sizes = sole.memory_limit_bytes, sole.machine_bytes / REPORTED_PART
     memory_bytes = min(filter(None, sizes), default=0)
-    wanted = int(min(cores / CORES_PER_GATEWAY, memory_bytes / BYTES_PER_GATEWAY, GATEWAYS_MAX))
+    # Concurrent lists of large values keep up with etcd only if nearly each core has a gateway.
+    by_cores = cores if cores >= CORES_MIN else 1
+    wanted = int(min(by_cores, memory_bytes / BYTES_PER_GATEWAY, GATEWAYS_MAX))
     candidates = map(config_for, range(wanted, 1, -1))
     chosen = next((config for config in candidates if _fits(config, sole)), sole)
     memory = f"{sole.usable_memory_bytes / GIB:.1f} GiB of" if memory_bytes else "unknown"

@@ -390,8 +390,8 @@ class OptionValues:
     )
     gateways: int = _own(
         1,
-        "Number of gateway processes, which serve the clients. On a larger machine, the default "
-        "rises to one for every two cores and every 4 GiB of memory, up to 4.",
+        "Number of gateway processes, which serve the clients. From 4 cores on, the default "
+        "rises to one for every core and every 2 GiB of memory, up to 8.",
         between(1, 64),
         parse_count,
     )
