@@ -66,7 +66,7 @@ CORE_ORDER = (
     ("lease",),
     ("txn",),
     ("mvcc",),
-    ("storage", "wal", "net", "codec"),
+    ("storage", "wal", "net", "codec", "web"),
     ("bytes",),
     ("shared",),
 )

@@ -18,7 +18,8 @@ import hpack
 import zmq.asyncio
 
 from bench.costs.generation import KINDS, Request, message_of
-from kvnode.api.http import json_mapping
+from kvnode._core.web import json_encoder
+from kvnode._core.web.json_schema import table_of
 from kvnode.api.http.json_gateway import PATHS
 from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import Code, Grpc
@@ -140,7 +141,7 @@ async def send_grpc(
 async def send_json(
     node: Node, token: str, request: Request, copies: int, answered: Answered
 ) -> None:
-    body = json_mapping.encode(message_of(request.rpc).FromString(request.body))
+    body = json_encoder.encode(table_of(message_of(request.rpc).DESCRIPTOR), request.body).decode()
     if RPCS[request.rpc].client_streams:
         body *= copies
     login = f"Authorization: {token}\r\n" if token else ""

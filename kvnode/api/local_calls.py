@@ -1,6 +1,6 @@
 """RPCs that a gateway calls on itself, from coroutines.
 
-JSON requests, locks and elections are built on the gRPC services. A *local call* takes the path of
+Locks and elections are built on the gRPC services. A *local call* takes the path of
 a client's call, but without a socket. So each RPC has one implementation, with the same permission
 checks. It advances in *turns*, in which the gateway handles all its queued requests.
 """
@@ -20,10 +20,6 @@ from kvnode.api.task_throttle import wake_soon
 from kvnode.base.codes import USER_NOBODY, Grpc
 from kvnode.base.connections.source_address import SocketAddress
 
-DEADLINE_TEXT = "context deadline exceeded"
-CHECK_SECONDS = 0.1
-TIMEOUT_SECONDS_MIN = 1e-6  # a shorter timeout expires immediately, as it does over gRPC
-
 
 class LocalServices(Protocol):
     """Access to the gateway's own gRPC services."""
@@ -37,15 +33,14 @@ class LocalServices(Protocol):
 class AsyncCall:
     """A call to the gateway's own services, for use in a coroutine. It must be closed.
 
-    The call runs as `user` unless `metadata` has a token. It is paused while more than
-    `queue_bytes_max` of its responses are waiting to be received.
+    The call runs as `user`. It is paused while more than `queue_bytes_max` of its responses are
+    waiting to be received.
     """
 
     def __init__(
         self,
         services: LocalServices,
         path: str,
-        metadata: dict[str, str] | None = None,
         user: int = USER_NOBODY,
         queue_bytes_max: float = math.inf,
         peer: SocketAddress = None,
@@ -56,12 +51,10 @@ class AsyncCall:
         self.queue: deque[bytes] = deque()
         self.queued_bytes = 0
         self.paused = False
-        self.interrupted = False
         self.status: tuple[Grpc, str] | None = None
         self.changed = asyncio.Event()
-        self.timer: asyncio.TimerHandle | None = None
         self.call = services.open_local(
-            path, self._on_message, self._on_end, metadata, user, peer, author
+            path, self._on_message, self._on_end, None, user, peer, author
         )
         self.request_turn()
 
@@ -91,7 +84,7 @@ class AsyncCall:
             self.paused = False
             self.call.resume()
             self.request_turn()
-        while not (self.queue or self.status or self.interrupted):
+        while not (self.queue or self.status):
             self.changed.clear()
             await self.changed.wait()
         if self.queue:
@@ -101,26 +94,8 @@ class AsyncCall:
             raise Refused(*self.status)
         return None
 
-    def interrupt(self) -> None:
-        """Make `receive` return None where it would wait."""
-        self.interrupted = True
-        self.changed.set()
-
-    def interrupt_when(self, is_gone: Callable[[], bool]) -> None:
-        """Ask `is_gone` every CHECK_SECONDS, and call `interrupt` once it returns True."""
-
-        def check() -> None:
-            if is_gone():
-                self.interrupt()
-            else:
-                self.interrupt_when(is_gone)
-
-        self.timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, check)
-
     def close(self) -> None:
         """Cancel the call unless it has ended."""
-        if self.timer:
-            self.timer.cancel()
         if self.status is None:
             self.call.cancel()
             self.request_turn()
@@ -131,30 +106,15 @@ async def invoke(
     services: LocalServices,
     path: str,
     request: bytes,
-    metadata: dict[str, str] | None = None,
-    timeout: float | None = None,
     user: int = USER_NOBODY,
     peer: SocketAddress = None,
     author: bytes = b"",
-    is_gone: Callable[[], bool] | None = None,
 ) -> bytes:
-    """Call a unary RPC and return its response. Raises Refused, also after `timeout` seconds.
-
-    The call is given up soon after `is_gone()` returns True, because a read can take minutes.
-    """
-    if timeout is not None and timeout < TIMEOUT_SECONDS_MIN:
-        raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE_TEXT)
-    with closing(AsyncCall(services, path, metadata, user, peer=peer, author=author)) as call:
-        if timeout is not None:
-            call.call.set_timeout(timeout)  # so that the metrics tell a timeout from a cancellation
+    """Call a unary RPC and return its response. Raises Refused."""
+    with closing(AsyncCall(services, path, user, peer=peer, author=author)) as call:
         call.send(request)
         call.half_close()
-        if is_gone:
-            call.interrupt_when(is_gone)
-        try:
-            response = await asyncio.wait_for(call.receive(), timeout)
-        except TimeoutError:
-            raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE_TEXT) from None
+        response = await call.receive()
         await call.receive()  # the status, which follows the response immediately
     if response is None:
         raise Refused(Grpc.INTERNAL, "the call ended without a response")

@@ -304,7 +304,14 @@ def count_probe(kind: str, name: str, good: bool) -> None:
         counter = metrics.HEALTH_SUCCESSES if good else metrics.HEALTH_FAILURES
         counter.add()
         return
-    results = metrics.PROBE_RESULTS
-    last = metrics.LAST_PROBE
-    results.add(1, results.series(type=kind, name=name, status="success" if good else "error"))
-    last.set(encode_probe(time.monotonic_ns(), good), last.series(type=kind, name=name))
+    result_series, last_series = _probe_series(kind, name, "success" if good else "error")
+    metrics.PROBE_RESULTS.add(1, result_series)
+    metrics.LAST_PROBE.set(encode_probe(time.monotonic_ns(), good), last_series)
+
+
+@functools.cache
+def _probe_series(kind: str, name: str, status: str) -> tuple[int, int]:
+    return (
+        metrics.PROBE_RESULTS.series(type=kind, name=name, status=status),
+        metrics.LAST_PROBE.series(type=kind, name=name),
+    )

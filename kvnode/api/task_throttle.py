@@ -14,22 +14,27 @@ WAKES_PER_TURN = 64  # a woken task runs for about 0.2 ms
 
 Wake = Callable[[], object]
 
-_waiting: dict[asyncio.AbstractEventLoop, OrderedDict[Wake, None]] = {}
+_waiting: dict[asyncio.AbstractEventLoop, OrderedDict[Wake, int]] = {}
 
 
-def wake_soon(wake: Wake) -> None:
-    """Call `wake`, such as a task's `cancel`, after those that are waiting. It must not raise."""
+def wake_soon(wake: Wake, weight: int = 1) -> None:
+    """Call `wake`, such as a task's `cancel`, after those that are waiting. It must not raise.
+
+    weight: it counts as this many of a turn's wakes.
+    """
     loop = asyncio.get_running_loop()
     if loop not in _waiting:
         _waiting[loop] = OrderedDict()
         loop.call_soon(_wake_some, loop)
-    _waiting[loop][wake] = None
+    _waiting[loop][wake] = weight
 
 
 def _wake_some(loop: asyncio.AbstractEventLoop) -> None:
     waiting = _waiting[loop]
-    for _ in range(min(len(waiting), WAKES_PER_TURN)):
-        wake, _ = waiting.popitem(last=False)
+    wakes_left = WAKES_PER_TURN
+    while waiting and wakes_left > 0:
+        wake, weight = waiting.popitem(last=False)
+        wakes_left -= weight
         wake()
     if waiting:
         loop.call_soon(_wake_some, loop)

@@ -1,15 +1,22 @@
-"""Fuzzes JSON request bodies: the input must round-trip or raise JsonError.
+"""Fuzzes the conversions between JSON and protobuf's bytes, and compares them with the oracle.
 
-The first byte chooses the message.
+The first byte chooses the message. The rest is tried both as JSON and as an encoded message.
 """
 
 from __future__ import annotations
 
-from google.protobuf import json_format
+import json
+from contextlib import suppress
 
-from kvnode.api.http import json_mapping
-from kvnode.api.http.json_mapping import JsonError
+import pytest
+from google.protobuf import message as protobuf
+
+from kvnode._core.web import json_decoder, json_encoder
+from kvnode._core.web.json_decoder import JsonError
+from kvnode._core.web.json_schema import table_of
+from kvnode.base.errors import DecodeError
 from kvnode.proto import rpc_pb2
+from tests.oracle import json_mapping as oracle
 
 KINDS = (
     rpc_pb2.PutRequest,
@@ -36,15 +43,29 @@ def seeds() -> list[bytes]:
 
 
 def fuzz(data: bytes) -> None:
-    if not data:
-        return
-    kind, body = KINDS[data[0] % len(KINDS)], data[1:]
+    if data:
+        kind, body = KINDS[data[0] % len(KINDS)], data[1:]
+        check_decoder(kind, body)
+        check_encoder(kind, body)
+
+
+def check_decoder(kind: type[protobuf.Message], body: bytes) -> None:
+    table = table_of(kind.DESCRIPTOR)
     try:
-        message = json_mapping.decode(kind, body)
+        encoded = json_decoder.decode(table, body)
     except JsonError as error:
-        str(error).encode()
+        if "exceeded max" not in str(error).encode().decode():
+            with pytest.raises(JsonError):
+                oracle.decode(kind, body)
         return
-    text = json_mapping.encode(message)
-    assert json_mapping.decode(kind, text.encode()) == message, (body, text)
-    assert json_format.Parse(text, kind()) == message, (body, text)
-    assert "".join(json_mapping.encode_chunks(message)) == text
+    message = kind.FromString(encoded)
+    assert message == oracle.decode(kind, body), body
+    text = json_encoder.encode(table, encoded)
+    assert text == oracle.encode(message), body
+    assert kind.FromString(json_decoder.decode(table, text)) == message, body
+
+
+def check_encoder(kind: type[protobuf.Message], encoded: bytes) -> None:
+    """Any bytes give valid JSON, or DecodeError."""
+    with suppress(DecodeError):
+        assert isinstance(json.loads(json_encoder.encode(table_of(kind.DESCRIPTOR), encoded)), dict)

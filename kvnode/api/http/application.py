@@ -1,4 +1,4 @@
-"""The ASGI application for everything on the client port that is not gRPC.
+"""The application for everything on the client port that is not gRPC.
 
 | path | response |
 |---|---|
@@ -24,28 +24,37 @@ only the health checks and /version.
 
 from __future__ import annotations
 
-import functools
+import asyncio
 import json
 import posixpath
 import resource
-import time
 from contextlib import suppress
-from email.utils import formatdate
 from pathlib import Path
 from urllib.parse import quote
 
+from kvnode.api.calls import spawn
 from kvnode.api.errors import Refused
-from kvnode.api.http import asgi
-from kvnode.api.http.asgi import JSON, HttpResponse, Scope, header, text_response
-from kvnode.api.http.json_gateway import JsonGateway
+from kvnode.api.http.exchange import (
+    JSON,
+    Exchange,
+    HttpResponse,
+    PageHandler,
+    Request,
+    Steps,
+    text_response,
+)
+from kvnode.api.http.json_call import DEADLINE_TEXT
+from kvnode.api.http.json_gateway import PATHS, JsonGateway
 from kvnode.api.http.origins import OriginPolicy
 from kvnode.api.http.probes import probe_pages
 from kvnode.api.http.site import Site
 from kvnode.api.local_calls import invoke
+from kvnode.base.codes import Grpc
 from kvnode.base.limits import KIB
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION, ETCD_VERSION
 from kvnode.proto import rpc_pb2 as rpcpb
 
+_MEMBERS_SECONDS = 5.0
 _METRICS = (b"content-type", b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores")
 _REBINDING = """
 etcd received your request, but the Host header was unrecognized.
@@ -77,73 +86,65 @@ class Application:
         has_json = self.config.enable_grpc_gateway and not metrics_only
         self.json_gateway = JsonGateway(site) if has_json else None
 
-    async def __call__(self, scope: Scope, receive: asgi.Receive, send: asgi.Send) -> None:
-        async def send_with_headers(message: asgi.AsgiEvent) -> None:
-            if message["type"] == "http.response.start":
-                date = _date(int(time.time()))
-                cors = self.origins.cors_headers(scope, scope["path"] in self.public_pages)
-                message["headers"] = [*cors, *message["headers"], (b"date", date)]
-            await send(message)
+    def __call__(self, exchange: Exchange) -> Steps[None]:
+        request = exchange.request
+        if request.path.startswith("/v3beta/"):
+            request.path = request.path.replace("/v3beta/", "/v3/", 1)
+        exchange.add_headers(self.origins.cors_headers(request, request.path in self.public_pages))
+        exchange.holder.set_name(request.headers.get(b"user-agent", b""))
+        target = self.route(request)
+        if isinstance(target, JsonGateway):
+            return target.serve(exchange)
+        return _serve_page(exchange, target)
 
-        if scope["path"].startswith("/v3beta/"):
-            scope["path"] = scope["path"].replace("/v3beta/", "/v3/", 1)
-        holder = scope["holder"]
-        holder.set_name(asgi.header(scope, b"user-agent").encode("latin-1"))
-        app = await self.route(scope)
-        if isinstance(app, HttpResponse):  # the JSON gateway's calls are counted as RPCs
-            holder.count_read(response_bytes=len(app.body), failed=app.status >= 400)
-        await app(scope, receive, send_with_headers)
-
-    async def route(self, scope: Scope) -> asgi.App:
-        """Return the response to a request, or the JSON gateway if that is to respond."""
-        path = scope["path"]
+    def route(self, request: Request) -> HttpResponse | PageHandler | JsonGateway:
+        """Return the response to a request, or what is to produce it."""
+        path = request.path
         json_gateway = self.json_gateway if path.startswith("/v3/") else None
-        if json_gateway and not self.origins.allows(scope):
+        if json_gateway and not self.origins.allows(request):
             return text_response(403, _FOREIGN_ORIGIN)
-        names_user = json_gateway and scope["common_name"] and self.site.auth_enabled()
-        if scope["type"] == "websocket":
+        names_user = json_gateway and request.common_name and self.site.auth_enabled()
+        if request.is_websocket:
             if names_user:
                 return HttpResponse(400, _COMMON_NAME.encode())
-            if json_gateway and self._host_allowed(scope):
+            if json_gateway and self._host_allowed(request):
                 return json_gateway
             return HttpResponse(403)
-        if not self._host_allowed(scope):
-            return text_response(421, _REBINDING % json.dumps(_host(scope)))
+        if not self._host_allowed(request):
+            return text_response(421, _REBINDING % json.dumps(_host(request)))
         if names_user:
             return text_response(400, _COMMON_NAME)
-        if scope["method"] == "OPTIONS":
+        if request.method == "OPTIONS":
             return HttpResponse(200)
-        clean = _clean(path)
-        if clean != path:
-            return _redirect(scope, clean)
+        is_known = path in self.pages or path in PATHS
+        if not is_known and (clean := _clean(path)) != path:
+            return _redirect(request, clean)
         if path not in self.pages:
             return json_gateway or text_response(404, "404 page not found")
-        if scope["method"] != "GET" and path != "/metrics":  # etcd refuses HEAD, too
+        if request.method != "GET" and path != "/metrics":  # etcd refuses HEAD, too
             return text_response(405, "Method Not Allowed", (b"allow", b"GET"))
-        return await self.pages[path](scope)
+        return self.pages[path]
 
-    def _host_allowed(self, scope: Scope) -> bool:
+    def _host_allowed(self, request: Request) -> bool:
         hosts = self.config.host_whitelist or ("*",)
-        return scope["scheme"] == "https" or "*" in hosts or _host(scope) in hosts
+        return request.scheme == "https" or "*" in hosts or _host(request) in hosts
 
-    async def version(self, scope: Scope) -> HttpResponse:
+    def version(self, exchange: Exchange) -> HttpResponse:
         downgrade = self.site.status().downgrade
-        versions = {
-            "etcdserver": ETCD_VERSION,
-            "etcdcluster": downgrade or ETCD_CLUSTER_VERSION,
-            "storage": downgrade or ETCD_STORAGE_VERSION,
-        }
-        return HttpResponse(200, _json(versions).encode(), [JSON])
+        cluster, storage = downgrade or ETCD_CLUSTER_VERSION, downgrade or ETCD_STORAGE_VERSION
+        text = f'{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{cluster}","storage":"{storage}"}}'
+        return HttpResponse(200, text.encode(), [JSON])
 
-    async def metrics(self, scope: Scope) -> HttpResponse:
-        return HttpResponse(200, await self.site.metrics(), [_METRICS])
+    def metrics(self, exchange: Exchange) -> Steps[HttpResponse]:
+        body = yield from exchange.wait_for(spawn(self.site.metrics()))
+        return HttpResponse(200, body, [_METRICS])
 
-    async def members(self, scope: Scope) -> HttpResponse:
+    def members(self, exchange: Exchange) -> Steps[HttpResponse]:
         cluster = (b"x-etcd-cluster-id", b"%x" % self.site.cluster_id)
         if why := self.site.why_not_ready():
             return text_response(503, why, cluster)
         try:
-            raw = await invoke(self.site, "/etcdserverpb.Cluster/MemberList", b"", timeout=5.0)
+            raw = yield from exchange.wait_for(spawn(self._list_members()))
         except Refused as refused:
             return text_response(503, refused.text, cluster)
         members = []
@@ -154,7 +155,14 @@ class Application:
         text = json.dumps(members, separators=(",", ":"), ensure_ascii=False, default=list) + "\n"
         return HttpResponse(200, text.encode(), [JSON, cluster])
 
-    async def variables(self, scope: Scope) -> HttpResponse:
+    async def _list_members(self) -> bytes:
+        try:
+            async with asyncio.timeout(_MEMBERS_SECONDS):
+                return await invoke(self.site, "/etcdserverpb.Cluster/MemberList", b"")
+        except TimeoutError:
+            raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE_TEXT) from None
+
+    def variables(self, exchange: Exchange) -> HttpResponse:
         """Serve /debug/vars in the format of Go's expvar."""
         status = self.site.status()
         member = self.site.member_id
@@ -185,12 +193,20 @@ class Application:
         return HttpResponse(200, f"{{\n{lines}\n}}\n".encode(), [content_type])
 
 
-def _redirect(scope: Scope, path: str) -> HttpResponse:
+def _serve_page(exchange: Exchange, target: HttpResponse | PageHandler) -> Steps[None]:
+    result = target if isinstance(target, HttpResponse) else target(exchange)
+    response = result if isinstance(result, HttpResponse) else (yield from result)
+    # The JSON gateway's calls are counted as RPCs instead.
+    exchange.holder.count_read(response_bytes=len(response.body), failed=response.status >= 400)
+    exchange.respond(response)
+
+
+def _redirect(request: Request, path: str) -> HttpResponse:
     target = quote(path, safe="/~!$&'()*+,;=:@")
-    if scope["query_string"]:
-        target += "?" + scope["query_string"].decode("latin-1")
+    if request.query:
+        target += "?" + request.query.decode("latin-1")
     location = (b"location", target.encode("latin-1"))
-    if scope["method"] not in ("GET", "HEAD"):
+    if request.method not in ("GET", "HEAD"):
         return HttpResponse(307, b"", [location])
     escaped = target.replace("&", "&amp;").replace("<", "&lt;").replace('"', "&#34;")
     text = f'<a href="{escaped}">Temporary Redirect</a>.\n\n'
@@ -199,13 +215,8 @@ def _redirect(scope: Scope, path: str) -> HttpResponse:
     )
 
 
-@functools.lru_cache(1)
-def _date(second: int) -> bytes:
-    return formatdate(second, usegmt=True).encode()
-
-
-def _host(scope: Scope) -> str:
-    host = header(scope, b"host")
+def _host(request: Request) -> str:
+    host = request.header(b"host")
     if host.startswith("["):
         return host[1:].partition("]")[0]
     return host.rpartition(":")[0] if ":" in host else host

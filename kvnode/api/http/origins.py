@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 
-from kvnode.api.http.asgi import Headers, Scope, header
+from kvnode.api.http.exchange import Headers, Request
 from kvnode.base.connections.ports import Address, parse_url, valid_addresses
 from kvnode.base.errors import ConfigError
 from kvnode.config.node_config import Config
@@ -30,9 +30,9 @@ class OriginPolicy:
         own = valid_addresses((*config.client_urls, *config.advertise_client_urls))
         self._own = {(address.host, address.port) for address in own}
 
-    def allows(self, scope: Scope) -> bool:
+    def allows(self, request: Request) -> bool:
         """Return whether the request has no origin, or a trusted one."""
-        origin = header(scope, b"origin")
+        origin = request.header(b"origin")
         if not origin or origin in self._listed or "*" in self._listed:
             return True
         address = _maybe_address(origin)
@@ -42,16 +42,16 @@ class OriginPolicy:
             return True
         # The node may have other addresses, as behind NAT. But a page's owner can point its name at
         # the node (DNS rebinding), so a name counts only if the node's certificate has proved it.
-        is_same_origin = origin == f"{scope['scheme']}://{header(scope, b'host')}"
-        return is_same_origin and (scope["scheme"] == "https" or not address.needs_dns)
+        is_same_origin = origin == f"{request.scheme}://{request.header(b'host')}"
+        return is_same_origin and (request.scheme == "https" or not address.needs_dns)
 
-    def cors_headers(self, scope: Scope, is_public: bool) -> Headers:
+    def cors_headers(self, request: Request, is_public: bool) -> Headers:
         """Return the headers that tell a browser whether the page may read the response.
 
         is_public: without --cors, every page may read it.
         """
-        allowed = self._listed or (("*",) if is_public or self.allows(scope) else ())
-        origin = "*" if "*" in allowed else header(scope, b"origin")
+        allowed = self._listed or (("*",) if is_public or self.allows(request) else ())
+        origin = "*" if "*" in allowed else request.header(b"origin")
         if origin not in allowed:
             return [_VARY]
         return [*_CORS, (b"access-control-allow-origin", origin.encode("latin-1")), _VARY]

@@ -28,19 +28,28 @@ Invariants:
 
 from __future__ import annotations
 
-import asyncio
 import json
+import time
 from functools import partial
 from urllib.parse import parse_qs
 
 from kvnode._core.shared.metrics import PROBES
-from kvnode.api.http.asgi import TEXT, HttpResponse, PageHandler, Scope, text_response
+from kvnode.api.http.exchange import TEXT, Exchange, HttpResponse, PageHandler, Steps, text_response
 from kvnode.api.http.site import Site
 from kvnode.api.metrics import ALARMS
 from kvnode.api.node import MemberStatus, describe_stalls
 from kvnode.base.codes import STATUS, Code
 from kvnode.base.limits import HUNG_SECONDS, STALLED_SECONDS
 from kvnode.proto import rpc_pb2 as rpcpb
+
+_READS = {
+    serializable: rpcpb.RangeRequest(
+        key=b"\0", keys_only=True, serializable=serializable
+    ).SerializeToString()
+    for serializable in (False, True)
+}
+"""etcd reads the first of all keys instead. But a Range also counts all keys in its range, whatever
+its limit, which is slow in a large store."""
 
 
 def probe_pages(site: Site) -> dict[str, PageHandler]:
@@ -50,8 +59,9 @@ def probe_pages(site: Site) -> dict[str, PageHandler]:
     return pages
 
 
-def _query(scope: Scope) -> dict[str, list[str]]:
-    return parse_qs(scope["query_string"].decode("latin-1"), keep_blank_values=True)
+def _query(exchange: Exchange) -> dict[str, list[str]]:
+    query = exchange.request.query
+    return parse_qs(query.decode("latin-1"), keep_blank_values=True) if query else {}
 
 
 def own_alarms(status: MemberStatus) -> list[str]:
@@ -75,55 +85,71 @@ def describe_stalled_gateways(status: MemberStatus) -> str:
     return describe_stalls(silences, STALLED_SECONDS)
 
 
-def describe_hung_processes(status: MemberStatus) -> str:
-    """Return the error text for invariant 3, which is empty if all processes make progress."""
-    return describe_stalls(status.silences, HUNG_SECONDS)
+class Probe:
+    """The checks of one request. Each method starts one, so that their reads share a turn."""
+
+    def __init__(self, site: Site, exchange: Exchange) -> None:
+        self.site = site
+        self.exchange = exchange
+        self.status = site.status()
+        self.hung = self.stalled = ""
+        """The error texts for invariants 3 and 4."""
+        if max(self.status.silences.values(), default=0) > STALLED_SECONDS:
+            self.hung = describe_stalls(self.status.silences, HUNG_SECONDS)
+            self.stalled = describe_stalled_gateways(self.status)
+        self.errors: dict[str, str] = {}
+        """The error text of each check, which is empty on success."""
+        self.open_reads = 0
+
+    def read(self, name: str, serializable: bool) -> None:
+        # The gateway answers a serializable read alone, so that would succeed while another process
+        # hangs.
+        if error := self.hung or self.site.why_not_ready():
+            self.errors[name] = error
+            return
+        self.errors[name] = STATUS[Code.TIMEOUT][1]  # until the response arrives
+        self.open_reads += 1
+        self.site.read(_READS[serializable], partial(self._on_read, name))
+
+    def _on_read(self, name: str, code: int, response: bytes) -> None:
+        _, self.errors[name] = STATUS[Code(code)]
+        self.open_reads -= 1
+        if not self.open_reads:
+            self.exchange.wake()
+
+    def check_liveness(self, name: str) -> None:
+        """Check whether the node needs a restart."""
+        if self.site.why_not_ready() or self.status.quarantine:
+            self.errors[name] = self.hung
+        else:
+            self.read(name, serializable=True)
+
+    def check(self, kind: str, name: str) -> None:
+        """Run one check of the page `kind`."""
+        if name == "data_corruption":
+            is_corrupt = "CORRUPT" in own_alarms(self.status)
+            self.errors[name] = "alarm activated: CORRUPT" if is_corrupt else ""
+        elif name == "non_learner":
+            self.errors[name] = "not supported for learner" if self.status.learner else ""
+        elif kind == "livez":
+            self.check_liveness(name)
+        elif self.stalled:
+            self.errors[name] = self.stalled
+        else:
+            self.read(name, serializable=name == "serializable_read")
+
+    def wait(self) -> Steps[dict[str, str]]:
+        """Return the errors, once all reads have ended or timed out."""
+        deadline = time.monotonic() + self.site.config.request_seconds
+        while self.open_reads and (seconds_left := deadline - time.monotonic()) > 0:
+            yield from self.exchange.wait_at_most(seconds_left)
+        return self.errors
 
 
-async def try_read(site: Site, serializable: bool) -> str:
-    """Read one key and return the error text, which is empty on success.
-
-    etcd reads the first of all keys instead. But a Range also counts all keys in its range,
-    whatever its limit, which is slow in a large store.
-    """
-    # The gateway answers a serializable read alone, so that would succeed while another process
-    # hangs.
-    if error := describe_hung_processes(site.status()) or site.why_not_ready():
-        return error
-    request = rpcpb.RangeRequest(key=b"\0", keys_only=True, serializable=serializable)
-    outcome: asyncio.Future[int] = asyncio.Future()
-    site.read(request.SerializeToString(), lambda code, _: outcome.set_result(code))
-    # `wait_for` would cancel the future, and a late response would then fail to set its result.
-    await asyncio.wait([outcome], timeout=site.config.request_seconds)
-    code = Code(outcome.result()) if outcome.done() else Code.TIMEOUT
-    _, text = STATUS[code]
-    return text
-
-
-async def check_liveness(site: Site) -> str:
-    """Return why the node needs a restart, or "" if it does not."""
-    status = site.status()
-    if site.why_not_ready() or status.quarantine:
-        return describe_hung_processes(status)
-    return await try_read(site, serializable=True)
-
-
-async def run_check(site: Site, kind: str, name: str) -> str:
-    """Run one check of the page `kind`, and return the error text, which is empty on success."""
-    if name == "data_corruption":
-        return "alarm activated: CORRUPT" if "CORRUPT" in own_alarms(site.status()) else ""
-    if name == "non_learner":
-        return "not supported for learner" if site.status().learner else ""
-    if kind == "livez":
-        return await check_liveness(site)
-    if stalled := describe_stalled_gateways(site.status()):
-        return stalled
-    return await try_read(site, serializable=name == "serializable_read")
-
-
-async def health(site: Site, scope: Scope) -> HttpResponse:
-    query = _query(scope)
-    status = site.status()
+def health(site: Site, exchange: Exchange) -> Steps[HttpResponse]:
+    query = _query(exchange)
+    probe = Probe(site, exchange)
+    status = probe.status
     excluded = query.get("exclude", [])
     serializable = query.get("serializable", [""])[0] == "true"
     reason = ""
@@ -135,7 +161,11 @@ async def health(site: Site, scope: Scope) -> HttpResponse:
         reason = f"NOSPACE: {subject} full"
     elif not serializable and not status.leader:
         reason = "RAFT NO LEADER"
-    elif error := await (check_liveness(site) if serializable else try_read(site, serializable)):
+    elif serializable:
+        probe.check_liveness("range")
+    else:
+        probe.read("range", serializable=False)
+    if error := (yield from probe.wait()).get("range"):
         reason = f"RANGE ERROR:{error}"
     site.count_probe("health", name="", good=not reason)
     if reason:
@@ -143,14 +173,17 @@ async def health(site: Site, scope: Scope) -> HttpResponse:
     return HttpResponse(200, b'{"health":"true","reason":""}', [TEXT])
 
 
-async def run_checks(site: Site, scope: Scope) -> HttpResponse:
+def run_checks(site: Site, exchange: Exchange) -> Steps[HttpResponse]:
     """Serve /livez, /readyz, or the page of a single check, which ignores `?exclude`."""
-    query = _query(scope)
-    kind, *single = scope["path"][1:].split("/")
-    names = [name for page, name in PROBES if page == kind and name not in query.get("exclude", [])]
-    report = ""
+    query = _query(exchange)
+    kind, *single = exchange.request.path[1:].split("/")
+    excluded = query.get("exclude", [])
+    names = [name for page, name in PROBES if page == kind and name not in excluded]
+    probe = Probe(site, exchange)
     for name in single or names:
-        error = await run_check(site, kind, name)
+        probe.check(kind, name)
+    report = ""
+    for name, error in (yield from probe.wait()).items():
         site.count_probe(kind, name, good=not error)
         report += f"[-]{name} failed: {error}\n" if error else f"[+]{name} ok\n"
     if "[-]" in report:

@@ -3,8 +3,7 @@
 `server/gateway/etcd_port/listener` accepts the connections. This module passes them to `http1` and
 `http2`, which run the same application.
 
-The application and h11 are imported in a thread, so that neither start-up nor clients wait for
-them.
+The application is imported in a thread, so that neither start-up nor clients wait for it.
 
 Invariants:
   1. The request line and headers are limited by HTTP_HEADER_BYTES_MAX (431) and
@@ -22,13 +21,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import cached_property
-from typing import Any
+from typing import Any, cast
 
 from kvnode._core.http2.web_calls import WebCall
 from kvnode._core.shared.connection_errors import guarded
 from kvnode.api.calls import spawn
 from kvnode.api.http import http2
-from kvnode.api.http.asgi import App
+from kvnode.api.http.exchange import App
 from kvnode.api.http.site import Site
 
 log = logging.getLogger("gateway")
@@ -71,7 +70,7 @@ class HttpServer:
             elif not transport.is_closing():
                 connection = self.protocol(transport, app, self.site, self.connections)
                 transport.resume_reading()
-                transport.set_protocol(connection)
+                transport.set_protocol(cast("asyncio.Protocol", connection))
                 connection.data_received(first)
 
         transport.pause_reading()
@@ -80,7 +79,7 @@ class HttpServer:
     async def serve_http2(self, call: WebCall) -> None:
         """Respond to a request that arrived over HTTP/2."""
         if app := await self.app:
-            await http2.serve(call, app, self.site.accounts)
+            http2.serve(call, app, self.site.accounts)
         else:
             call.abort()
 

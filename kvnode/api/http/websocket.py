@@ -1,9 +1,7 @@
 """A WebSocket connection. The sans-I/O protocol of `websockets` checks the handshake and frames.
 
 It takes over an HTTP/1.1 connection whose request has been parsed. This module is loaded in a
-thread, and only when a client opens a WebSocket. The application gets ASGI's messages, but no
-`websocket.connect`, and text arrives as `bytes`. Its `websocket.accept` has `bytes_max`, the size
-limit of a message.
+thread, and only when a client opens a WebSocket. The whole connection is one `Exchange`.
 
 Invariants:
   1. Nothing is read until the application has accepted the handshake.
@@ -22,17 +20,16 @@ import time
 from collections import deque
 from typing import Any
 
+from websockets import http11
 from websockets.datastructures import Headers
 from websockets.exceptions import InvalidHeader, PayloadTooBig
 from websockets.frames import CloseCode, Frame, Opcode
-from websockets.http11 import Request, Response
 from websockets.protocol import SEND_EOF, State
 from websockets.server import ServerProtocol
 
 from kvnode._core.admission.memory_accounts import AccountHolder
 from kvnode._core.shared import connection_errors, refusals
-from kvnode.api.calls import spawn
-from kvnode.api.http.asgi import App, AsgiEvent, DisconnectedError, Scope
+from kvnode.api.http.exchange import App, Exchange, HttpResponse, Request, ResponseState
 from kvnode.base import limits
 
 STEP_BYTES = 2048
@@ -49,23 +46,28 @@ _silent = logging.getLogger(__name__)
 _silent.disabled = True
 
 
-class WebSocket(asyncio.Protocol):
+class WebSocket(Exchange, asyncio.Protocol):
     """A connection whose `transport` is paused. It is in `connections` while it is open."""
 
     responding = False
     """Shutdown does not wait for a WebSocket, because it would never end."""
 
     def __init__(
-        self, transport: asyncio.Transport, app: App, scope: Scope, connections: set[Any]
+        self,
+        transport: asyncio.Transport,
+        app: App,
+        request: Request,
+        holder: AccountHolder,
+        connections: set[Any],
     ) -> None:
+        super().__init__(request, holder)
         self.loop = asyncio.get_running_loop()
         self.transport = transport
         self.connections = connections
-        self.holder: AccountHolder = scope["holder"]
         self.protocol = ServerProtocol(logger=_silent)
         """It only checks the handshake. Once the application accepts, a new one parses frames."""
-        self.response = self._check_handshake(scope)
-        """The response to the handshake. The application may replace it with a refusal."""
+        self.handshake = self._check_handshake()
+        """The response to the handshake. The application may send a refusal instead."""
         self.unparsed = bytearray()
         self.parser_bytes = 0
         """The bytes of an incomplete frame, which the library holds."""
@@ -74,23 +76,27 @@ class WebSocket(asyncio.Protocol):
         self.messages: deque[bytes] = deque()
         self.queued_bytes = 0
         """The memory that `messages` take."""
-        self.changed = asyncio.Event()
-        self.writable = asyncio.Event()
-        self.writable.set()
+        self.unsent_parts: list[bytes] = []
+        """The start of the next outgoing message."""
+        self.has_room = True
         self.silent_intervals = 0
         self.timer = self.loop.call_later(limits.WEBSOCKET_PING_SECONDS, self._check_silence, 0)
         connections.add(self)
-        spawn(self._run(app, scope))
+        if self.handshake.status_code == 101:
+            self.run(app)
+        else:
+            transport.write(self.handshake.serialize())
+            self._close()
 
-    def _check_handshake(self, scope: Scope) -> Response:
+    def _check_handshake(self) -> http11.Response:
         headers = Headers(connection="upgrade", upgrade="websocket")  # http1 has checked these
         try:
-            for name, value in scope["headers"]:
+            for name, value in self.request.headers.items():
                 if name in (b"sec-websocket-key", b"sec-websocket-version"):
                     headers[name.decode()] = value.decode("latin-1")
         except InvalidHeader as error:
             return self.protocol.reject(400, f"Failed to open a WebSocket connection: {error}.\n")
-        return self.protocol.accept(Request(scope["path"], headers))
+        return self.protocol.accept(http11.Request(self.request.path, headers))
 
     def shutdown(self) -> None:
         """Close the connection, because the gateway is stopping."""
@@ -119,12 +125,13 @@ class WebSocket(asyncio.Protocol):
             self.transport.abort()
 
     def pause_writing(self) -> None:
-        self.writable.clear()
+        self.has_room = False
 
     def resume_writing(self) -> None:
         self.silent_intervals = 0
-        self.writable.set()
+        self.has_room = True
         self._charge()
+        self.loop.call_soon(self.wake)
 
     def _resume_reading(self) -> None:
         if not self.transport.is_closing():
@@ -154,8 +161,7 @@ class WebSocket(asyncio.Protocol):
     def _close(self) -> None:
         """Close once the output is sent. The application learns of it at once."""
         self.transport.close()
-        self.changed.set()
-        self.writable.set()
+        self.on_gone()
 
     def _check_silence(self, unsent_before: int) -> None:
         """Send a ping, or disconnect a client that has stopped reading (invariant 3).
@@ -204,6 +210,8 @@ class WebSocket(asyncio.Protocol):
                     self._on_frame(frame)
             except UnicodeDecodeError:
                 self._fail(CloseCode.INVALID_DATA, "a text message is not UTF-8")
+            if self.messages:
+                self.on_input()
             self._flush()
         self._maybe_resume_reading()
 
@@ -230,61 +238,54 @@ class WebSocket(asyncio.Protocol):
                 message.decode()  # raises unless it is UTF-8
             self.messages.append(message)
             self.queued_bytes += len(message) + MESSAGE_BYTES
-            self.changed.set()
 
     # --- the application ------------------------------------------------------------------------
 
-    async def _run(self, app: App, scope: Scope) -> None:
-        try:
-            if self.response.status_code == 101:
-                await app(scope, self._receive, self._send)
-            elif not self.transport.is_closing():
-                self.transport.write(self.response.serialize())
-        except DisconnectedError:
-            pass
-        except Exception as error:
-            connection_errors.report(error)
-        # After a close frame, wait for the client's. Otherwise a reset could overtake the output.
-        if self.protocol.state is not State.CLOSING:
-            self._close()
+    def accept(self, message_bytes_max: int, subprotocol: str | None) -> None:
+        self.response = ResponseState.STARTED
+        if subprotocol:
+            self.handshake.headers["Sec-WebSocket-Protocol"] = subprotocol
+        self.protocol = ServerProtocol(state=State.OPEN, max_size=message_bytes_max, logger=_silent)
+        self.transport.write(self.handshake.serialize())
+        self.transport.resume_reading()
 
-    async def _receive(self) -> AsgiEvent:
-        while not self.messages:
-            if self.transport.is_closing():
-                return {"type": "websocket.disconnect"}
-            self.changed.clear()
-            await self.changed.wait()
+    def respond(self, response: HttpResponse) -> None:
+        """Refuse the handshake."""
+        refusal = self.protocol.reject(response.status, "")
+        for name, value in [*response.headers, (b"content-length", b"%d" % len(response.body))]:
+            if name.decode() in refusal.headers:
+                del refusal.headers[name.decode()]
+            refusal.headers[name.decode()] = value.decode("latin-1")
+        self.transport.write(refusal.serialize() + response.body)
+
+    def take(self) -> bytes:
+        if not self.messages:
+            return b""
         message = self.messages.popleft()
         self.queued_bytes -= len(message) + MESSAGE_BYTES
         self._charge()
         self.holder.message_done()
         if not self.messages:
             self._maybe_resume_reading()
-        return {"type": "websocket.receive", "bytes": message}
+        return message + b"\n"
 
-    async def _send(self, message: AsgiEvent) -> None:
-        await self.writable.wait()
-        if self.transport.is_closing():
-            raise DisconnectedError
-        match message["type"]:
-            case "websocket.accept":
-                if subprotocol := message.get("subprotocol"):
-                    self.response.headers["Sec-WebSocket-Protocol"] = subprotocol
-                self.protocol = ServerProtocol(
-                    state=State.OPEN, max_size=message["bytes_max"], logger=_silent
-                )
-                self.transport.write(self.response.serialize())
-                self.transport.resume_reading()
-            case "websocket.send":
-                self.protocol.send_text(message["text"].encode())
-            case "websocket.close":
-                self.protocol.send_close(message["code"])
-            case "websocket.http.response.start":
-                self.response = self.protocol.reject(message["status"], "")
-                for name, value in message["headers"]:
-                    if name.decode() in self.response.headers:
-                        del self.response.headers[name.decode()]
-                    self.response.headers[name.decode()] = value.decode("latin-1")
-            case "websocket.http.response.body":
-                self.transport.write(self.response.serialize() + message["body"])
-        self._flush()
+    def is_writable(self) -> bool:
+        return self.has_room
+
+    def write(self, data: bytes, chunk_bytes_left: int = 0) -> None:
+        self.unsent_parts.append(data)
+        if not chunk_bytes_left and self.protocol.state is State.OPEN:
+            self.protocol.send_text(b"".join(self.unsent_parts))
+            self.unsent_parts.clear()
+            self._flush()
+
+    def end(self) -> None:
+        if self.protocol.state is State.OPEN:
+            self.protocol.send_close(CloseCode.NORMAL_CLOSURE)
+            self._flush()
+
+    def _on_served(self) -> None:
+        self.unsent_parts.clear()
+        # After a close frame, wait for the client's. Otherwise a reset could overtake the output.
+        if self.protocol.state is not State.CLOSING:
+            self._close()

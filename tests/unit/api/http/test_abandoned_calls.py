@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from tests.support.waiting import async_wait_until
-from tests.unit.api.http.http_site import FakeSite, Served
+from tests.unit.api.http.http_site import WATCH, FakeSite, Served, serve
 
 
 @pytest.mark.parametrize("name", ["Hash", "HashKV"])
@@ -24,3 +24,15 @@ def test_a_waiting_hash_leaves_with_its_client(name: str) -> None:
             await async_wait_until(lambda: site.calls[0].cancelled)
 
     asyncio.run(case())
+
+
+def test_a_stream_notices_a_disconnect_behind_input_that_it_cannot_parse() -> None:
+    async def case(site: FakeSite, served: Served) -> None:
+        site.handlers[WATCH] = lambda *_: None
+        _, writer = await served.open()
+        writer.write(b"POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n")
+        writer.write(b"{}".ljust(1_000_000, b"x"))
+        writer.close()
+        await async_wait_until(lambda: site.calls and site.calls[0].cancelled)
+
+    serve(case)

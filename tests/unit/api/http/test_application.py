@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from kvnode.api.http.application import Application
-from kvnode.api.http.asgi import http_scope
+from kvnode.api.http.exchange import Request
 from tests.unit.api.http.http_site import FakeSite, Served, serve
 
 pytestmark = pytest.mark.full
@@ -18,9 +16,10 @@ def refusal(
 ) -> tuple[int, bytes] | None:
     """Returns the status and the body, or None if the request reaches the JSON gateway."""
     application = Application(site)
-    headers = [(b"host", host), *([(b"origin", origin.encode())] if origin else [])]
-    scope = http_scope(scheme, "GET", b"/v3/watch", headers, user) | {"type": kind}
-    response = asyncio.run(application.route(scope))
+    headers = {b"host": host} | ({b"origin": origin.encode()} if origin else {})
+    request = Request(scheme, "GET", b"/v3/watch", headers, user)
+    request.is_websocket = kind == "websocket"
+    response = application.route(request)
     return None if response is application.json_gateway else (response.status, response.body)
 
 

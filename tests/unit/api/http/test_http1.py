@@ -12,15 +12,13 @@ from typing import Any
 import pytest
 import websockets
 
-from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
+from kvnode._core.admission.memory_accounts import AccountHolder
 from kvnode.api.errors import Refused
-from kvnode.api.http.asgi import DisconnectedError
 from kvnode.api.http.http1 import Http1Connection
-from kvnode.api.http.json_gateway import PATHS, may_be_large, parse
+from kvnode.api.http.json_gateway import PATHS, may_be_large
 from kvnode.api.rpc_table import RPCS
 from kvnode.base import limits
 from kvnode.base.codes import Code, Grpc
-from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import kv_pb2
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.waiting import async_wait_until
@@ -634,10 +632,3 @@ def test_draining_closes_idle_connections_and_finishes_responses() -> None:
             stream.close()
 
     serve(case)
-
-
-def test_the_large_body_of_a_closed_connection_is_not_parsed() -> None:
-    holder = AccountHolder(MemoryAccounts(GatewayBudget()), lambda: None)
-    holder.close()
-    with pytest.raises(DisconnectedError):
-        asyncio.run(parse(rpcpb.PutRequest, b"{}".ljust(100_000), holder, FakeSite().config))

@@ -1,4 +1,4 @@
-"""Plain HTTP/2 requests, which Http2 passes to an ASGI application. No sockets are used."""
+"""Plain HTTP/2 requests, which Http2 passes to an application. No sockets are used."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ from typing import Any
 import h2.errors
 import pytest
 
-from kvnode._core.http2.web_calls import WebCalls
+from kvnode._core.http2.web_calls import WebCall, WebCalls
 from kvnode.api.http import http2
-from kvnode.api.http.asgi import App, Receive, Scope, Send
+from kvnode.api.http.exchange import App, Exchange, HttpResponse, Request, Steps
 from tests.support.clients.h2_client import Answer, Pair, Server, message
+from tests.support.waiting import async_wait_until
 
 Case = Callable[["Site"], Awaitable[None]]
 
@@ -22,13 +23,14 @@ class Site:
 
     def __init__(self, app: App) -> None:
         self.server = Server()
-        self.tasks: list[asyncio.Task[None]] = []
-        WebCalls(
-            self.server.http2,
-            lambda call: self.tasks.append(
-                asyncio.ensure_future(http2.serve(call, app, self.server.http2.accounts))
-            ),
-        )
+        self.app = app
+        self.started = 0
+        WebCalls(self.server.http2, self.on_call)
+
+    def on_call(self, call: WebCall) -> None:
+        self.started += 1
+        accounts = self.server.http2.accounts
+        asyncio.get_running_loop().call_soon(http2.serve, call, self.app, accounts)
 
     def connect(self, **options: Any) -> Pair:
         return Pair(self.server.http2, **{"web": True, **options})
@@ -54,41 +56,44 @@ def serve(app: App, case: Case) -> None:
     async def run() -> None:
         site = Site(app)
         await case(site)
-        await asyncio.wait_for(asyncio.gather(*site.tasks), 20)
+        await async_wait_until(lambda: site.server.http2.accounts.in_bytes == 0)
         assert site.server.http2.open_streams == 0
         assert site.server.http2.accounts.in_bytes == site.server.http2.accounts.out_bytes == 0
 
     asyncio.run(run())
 
 
-async def read(receive: Receive) -> bytes:
-    body = b""
-    while (part := await receive())["type"] == "http.request":
-        body += part["body"]
-        if not part["more_body"]:
-            return body
-    raise AssertionError("the client disconnected")
+def read(exchange: Exchange) -> Steps[bytes]:
+    body = exchange.take()
+    while not exchange.is_body_taken:
+        yield
+        body += exchange.take()
+    return body
 
 
-async def echo(scope: Scope, receive: Receive, send: Send) -> None:
+def echo(exchange: Exchange) -> Steps[None]:
     """Responds with the request body."""
-    body = await read(receive)
-    await send(
-        {
-            "type": "http.response.start",
-            "status": 203,
-            "headers": [
-                (b"content-length", b"%d" % len(body)),
-                (b"Connection", b"close"),
-                (b"x-y", b""),
-            ],
-        }
-    )
-    await send({"type": "http.response.body", "body": body})
-    scopes.append(scope)
+    body = yield from read(exchange)
+    requests.append(exchange.request)
+    exchange.respond(HttpResponse(203, body, [(b"Connection", b"close"), (b"x-y", b"")]))
 
 
-scopes: list[Scope] = []
+def wait_forever(exchange: Exchange) -> Steps[None]:
+    while True:
+        yield
+
+
+def write_pieces(exchange: Exchange, count: int, written: list[int]) -> Steps[None]:
+    exchange.start(200, [])
+    for _ in range(count):
+        while not exchange.is_writable():
+            yield
+        exchange.write(b"x" * 100_000)
+        written.append(100_000)
+    exchange.end()
+
+
+requests: list[Request] = []
 
 
 def test_a_request_and_its_response() -> None:
@@ -104,21 +109,14 @@ def test_a_request_and_its_response() -> None:
             ("hasleader", "true"),
             ("x-empty", ""),
         )
+        assert answer.headers.pop("date")
         assert answer.headers == {":status": "203", "content-length": str(len(body)), "x-y": ""}
         assert (answer.data, answer.trailers, answer.reset) == (body, {}, None)
-        scope = scopes.pop()
-        assert (scope["method"], scope["path"], scope["query_string"]) == (
-            "PUT",
-            "/a b",
-            b"c=d%20e",
-        )
-        assert scope["headers"] == [
-            (b"grpc-timeout", b"1S"),
-            (b"hasleader", b"true"),
-            (b"x-empty", b""),
-        ]
+        request = requests.pop()
+        assert (request.method, request.path, request.query) == ("PUT", "/a b", b"c=d%20e")
+        assert request.headers == {b"grpc-timeout": b"1S", b"hasleader": b"true", b"x-empty": b""}
         assert (await site.request(pair, "POST", "/")).headers[":status"] == "203"
-        assert scopes.pop()["method"] == "POST"
+        assert requests.pop().method == "POST"
 
     serve(echo, case)
 
@@ -142,32 +140,9 @@ def test_without_web_only_grpc_calls_are_served() -> None:
     async def case(site: Site) -> None:
         answer = await site.request(site.connect(web=False), "POST", "/x", b"body")
         assert (answer.headers[":status"], answer.status) == ("415", 3)
-        assert not site.tasks
+        assert not site.started
 
     serve(echo, case)
-
-
-def test_a_reset_closes_the_holder() -> None:
-    """That is how a JSON call learns that its client is gone."""
-    holders = []
-    done = asyncio.Event()
-
-    async def app(scope: Scope, receive: Receive, send: Send) -> None:
-        holders.append(scope["holder"])
-        await done.wait()
-
-    async def case(site: Site) -> None:
-        pair = site.connect()
-        stream = pair.open("/", end=True, content_type="")
-        await site.until(pair, lambda: holders)
-        assert holders[0].evict is not None
-        pair.client.reset_stream(stream)
-        pair.run()
-        await asyncio.sleep(0)
-        assert holders[0].evict is None
-        done.set()
-
-    serve(app, case)
 
 
 def test_head_has_no_body() -> None:
@@ -176,11 +151,9 @@ def test_head_has_no_body() -> None:
         assert answer.headers["content-length"] == "5"
         assert (answer.data, answer.ended, answer.reset) == (b"", True, None)
 
-    async def app(scope: Scope, receive: Receive, send: Send) -> None:
-        await send(
-            {"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"5")]}
-        )
-        await send({"type": "http.response.body", "body": b"hello"})
+    def app(exchange: Exchange) -> Steps[None]:
+        yield from read(exchange)
+        exchange.respond(HttpResponse(200, b"hello"))
 
     serve(app, case)
 
@@ -195,23 +168,16 @@ def test_a_response_before_the_end_of_the_body_stops_the_client() -> None:
         assert (answer.data, answer.ended) == (b"no", True)
         assert answer.reset == h2.errors.ErrorCodes.NO_ERROR
 
-    async def app(scope: Scope, receive: Receive, send: Send) -> None:
-        await send({"type": "http.response.start", "status": 413, "headers": []})
-        await send({"type": "http.response.body", "body": b"no"})
+    def app(exchange: Exchange) -> Steps[None]:
+        while not exchange.take():
+            yield
+        exchange.respond(HttpResponse(413, b"no"))
 
     serve(app, case)
 
 
 def test_an_application_waits_for_a_client_that_reads_slowly() -> None:
-    sent = 0
-
-    async def app(scope: Scope, receive: Receive, send: Send) -> None:
-        nonlocal sent
-        await send({"type": "http.response.start", "status": 200, "headers": []})
-        for _ in range(200):
-            await send({"type": "http.response.body", "body": b"x" * 100_000, "more_body": True})
-            sent += 100_000
-        await send({"type": "http.response.body", "body": b""})
+    written: list[int] = []
 
     async def case(site: Site) -> None:
         pair = site.connect(ack_data=False)
@@ -221,22 +187,17 @@ def test_an_application_waits_for_a_client_that_reads_slowly() -> None:
         for _ in range(100):
             pair.run()
             await asyncio.sleep(0)
-        assert sent <= 700_000
+        assert sum(written) <= 700_000
         pair.ack_data = True
         pair.client.acknowledge_received_data(65535, stream)
         await site.until(pair, lambda: answer.ended)
         assert answer.data == b"x" * 20_000_000
 
-    serve(app, case)
+    serve(lambda exchange: write_pieces(exchange, 200, written), case)
 
 
 def test_a_client_that_reads_nothing_is_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http2, "HTTP_STALL_SECONDS", 0.05)
-
-    async def app(scope: Scope, receive: Receive, send: Send) -> None:
-        await send({"type": "http.response.start", "status": 200, "headers": []})
-        for _ in range(20):
-            await send({"type": "http.response.body", "body": b"x" * 100_000, "more_body": True})
 
     async def case(site: Site) -> None:
         pair = site.connect(ack_data=False)
@@ -244,20 +205,19 @@ def test_a_client_that_reads_nothing_is_reset(monkeypatch: pytest.MonkeyPatch) -
         await site.until(pair, lambda: answer.reset is not None)
         assert answer.reset == h2.errors.ErrorCodes.INTERNAL_ERROR
 
-    serve(app, case)
+    serve(lambda exchange: write_pieces(exchange, 20, []), case)
 
 
 @pytest.mark.parametrize("lost", [False, True])
-def test_an_application_is_notified_of_a_disconnect(lost: bool) -> None:
-    notified = asyncio.Event()
+def test_a_disconnect_ends_the_application_and_closes_its_holder(lost: bool) -> None:
+    holders = []
 
-    async def app(scope: Scope, receive: Receive, send: Send) -> None:
-        assert await read(receive) == b"x"
-        await send({"type": "http.response.start", "status": 200, "headers": []})
-        await send({"type": "http.response.body", "body": b"first", "more_body": True})
-        assert (await receive())["type"] == "http.disconnect"
-        await send({"type": "http.response.body", "body": b"late"})
-        notified.set()
+    def app(exchange: Exchange) -> Steps[None]:
+        holders.append(exchange.holder)
+        assert (yield from read(exchange)) == b"x"
+        exchange.start(200, [])
+        exchange.write(b"first")
+        yield from wait_forever(exchange)
 
     async def case(site: Site) -> None:
         pair = site.connect()
@@ -269,16 +229,17 @@ def test_an_application_is_notified_of_a_disconnect(lost: bool) -> None:
         else:
             pair.client.reset_stream(stream)
             pair.run()
-        await asyncio.wait_for(notified.wait(), 20)
+        await async_wait_until(lambda: holders[0].evict is None)
 
     serve(app, case)
 
 
 def test_an_application_that_fails() -> None:
-    async def app(scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["path"] == "/late":
-            await send({"type": "http.response.start", "status": 200, "headers": []})
-            await send({"type": "http.response.body", "body": b"part", "more_body": True})
+    def app(exchange: Exchange) -> Steps[None]:
+        yield from read(exchange)
+        if exchange.request.path == "/late":
+            exchange.start(200, [])
+            exchange.write(b"part")
         raise ValueError
 
     async def case(site: Site) -> None:
@@ -293,12 +254,6 @@ def test_an_application_that_fails() -> None:
 
 @pytest.mark.full
 def test_an_unread_body_is_bounded() -> None:
-    taken = asyncio.Event()
-
-    async def app(scope: Scope, receive: Receive, send: Send) -> None:
-        await taken.wait()
-        assert (await receive())["type"] == "http.disconnect"
-
     async def case(site: Site) -> None:
         pair = site.connect()
         stream = pair.open("/", content_type="")
@@ -307,6 +262,5 @@ def test_an_unread_body_is_bounded() -> None:
             pair.send(stream, b"x" * (1 << 20))
             pair.run()
         assert site.server.http2.accounts.in_bytes == 0
-        taken.set()
 
-    serve(app, case)
+    serve(wait_forever, case)

@@ -8,9 +8,10 @@ import tracemalloc
 
 import pytest
 
-from kvnode.api.http import json_mapping
 from kvnode.base.limits import MIB
 from kvnode.proto import rpc_pb2 as rpcpb
+from tests.oracle import json_mapping
+from tests.support.waiting import async_wait_until
 from tests.unit.api.http.http_site import WATCH, FakeSite, Served, serve
 
 
@@ -20,12 +21,12 @@ def response_with(count: int, value_bytes: int) -> rpcpb.WatchResponse:
 
 
 async def watch(
-    site: FakeSite, served: Served, raw: bytes
+    site: FakeSite, served: Served, raw: bytes, headers: bytes = b""
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Opens a stream whose first message is `raw`, and reads the response's headers."""
     site.handlers[WATCH] = lambda call, request: call.reply(raw)
     reader, writer = await asyncio.open_connection("127.0.0.1", served.port)
-    writer.write(b"POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}")
+    writer.write(b"POST /v3/watch HTTP/1.1\r\nHost: x\r\n%sContent-Length: 2\r\n\r\n{}" % headers)
     await reader.readuntil(b"\r\n\r\n")
     return reader, writer
 
@@ -46,10 +47,7 @@ def test_a_message_is_one_chunk(count: int, value_bytes: int) -> None:
             site.calls[0].reply(response.SerializeToString())
         site.calls[0].end(14, "stopped")
         for response in first, *others:
-            assert (
-                await read_chunk(reader)
-                == b'{"result":%s}\n' % json_mapping.encode(response).encode()
-            )
+            assert await read_chunk(reader) == b'{"result":%s}\n' % json_mapping.encode(response)
         assert json.loads(await read_chunk(reader))["error"]["message"] == "stopped"
         assert await read_chunk(reader) == b""
         writer.close()
@@ -78,17 +76,13 @@ def test_a_huge_message_takes_little_memory() -> None:
 
 
 @pytest.mark.full
-def test_a_deadline_within_a_message_truncates_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_deadline_within_a_message_ends_the_stream_after_it() -> None:
     async def case(site: FakeSite, served: Served) -> None:
-        deadline = asyncio.timeout(None)
-        with monkeypatch.context() as patch:
-            patch.setattr(asyncio, "timeout", lambda seconds: deadline)
-            raw = response_with(2000, 10_000).SerializeToString()
-            reader, writer = await watch(site, served, raw)
-        deadline.reschedule(0)
-        size = int(await reader.readline(), 16)
-        rest = await reader.read()
-        assert len(rest) < size and b"error" not in rest
+        raw = response_with(2000, 10_000).SerializeToString()
+        reader, writer = await watch(site, served, raw, b"Grpc-Timeout: 1m\r\n")
+        await async_wait_until(lambda: site.calls[0].cancelled)
+        assert len(json.loads(await read_chunk(reader))["result"]["events"]) == 2000
+        assert json.loads(await read_chunk(reader))["error"]["code"] == 4
         writer.close()
 
     serve(case)

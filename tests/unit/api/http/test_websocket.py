@@ -15,7 +15,8 @@ from websockets.frames import Opcode
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.shared import metrics
-from kvnode.api.http import json_gateway, json_mapping
+from kvnode._core.web import json_decoder
+from kvnode.api.http import json_call
 from kvnode.api.http.websocket import STALL_INTERVALS
 from kvnode.base import limits
 from kvnode.config.memory_plan import GatewayBudget
@@ -177,13 +178,13 @@ def test_a_stream_lets_other_clients_run(
     messages: list[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The clock makes each attempt to parse take a millisecond."""
-    attempts, original = [0], json_mapping.decode_at
+    attempts, original = [0], json_decoder.decode_at
 
     def decode_at(*arguments: Any) -> Any:
         attempts[0] += 1
         return original(*arguments)
 
-    monkeypatch.setattr(json_mapping, "decode_at", decode_at)
+    monkeypatch.setattr(json_decoder, "decode_at", decode_at)
     monkeypatch.setattr(time, "monotonic", lambda: attempts[0] / 1000)
 
     async def case(served: Served) -> None:
@@ -223,7 +224,7 @@ def test_a_client_above_its_limit_is_dropped_and_counted(
 
 def test_reading_pauses_while_messages_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     """The stream takes one message in each turn of the loop, which is slower than they arrive."""
-    monkeypatch.setattr(json_gateway, "STEP_SECONDS", -1)
+    monkeypatch.setattr(json_call, "STEP_SECONDS", -1)
 
     async def case(served: Served) -> None:
         served.site.handlers["/etcdserverpb.Lease/LeaseKeepAlive"] = lambda *_: None

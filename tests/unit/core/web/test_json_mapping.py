@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import random
 from typing import Any
 
@@ -13,18 +12,22 @@ from google.protobuf.message import Message
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode.api.http import json_mapping
-from kvnode.api.http.json_mapping import JsonError
+from kvnode._core.web import json_decoder, json_encoder
+from kvnode._core.web.json_decoder import JsonError
+from kvnode._core.web.json_encoder import CHUNK_BYTES, JsonEncoder
+from kvnode._core.web.json_schema import table_of
 from kvnode.api.rpc_table import RPCS
+from kvnode.base.errors import DecodeError
 from kvnode.proto import kv_pb2, rpc_pb2
 from tests.fuzz import fuzz_json_mapping
+from tests.oracle import json_mapping as oracle
 
 KINDS: list[type[Message]] = sorted(
     {
         kind
         for rpc in RPCS.values()
         for kind in (rpc.request, rpc.response)
-        if kind.DESCRIPTOR.full_name.startswith(("etcdserverpb", "v3"))
+        if kind.DESCRIPTOR.full_name.startswith(("etcdserverpb", "v3", "kvnodepb"))
     },
     key=lambda kind: kind.DESCRIPTOR.full_name,
 )
@@ -42,6 +45,14 @@ LETTERS = (
     "\0\b\t\n\r\x1f \"\\/<>&'abzABZ09{}[]:,\x7f\x80\xa0éß\u2028\u2029"
     "\ud7ff\ue000\ufeff\uffff\U0001f511"
 )
+
+
+def encode(message: Message) -> str:
+    return json_encoder.encode(table_of(message.DESCRIPTOR), message.SerializeToString()).decode()
+
+
+def decode(kind: type[Message], body: bytes) -> Message:
+    return kind.FromString(json_decoder.decode(table_of(kind.DESCRIPTOR), body))
 
 
 def values(field: FieldDescriptor, depth: int) -> st.SearchStrategy[Any]:
@@ -98,13 +109,11 @@ def build(message: Message, given: dict[str, Any]) -> Message:
 @given(data=st.data())
 def test_a_message_is_the_same_after_a_round_trip(kind: type[Message], data: Any) -> None:
     message = build(kind(), data.draw(contents(kind.DESCRIPTOR)))
-    text = json_mapping.encode(message)
+    text = encode(message)
     assert json_format.Parse(text, kind()) == message
-    assert json_mapping.decode(kind, text.encode()) == message
-    assert "".join(json_mapping.encode_chunks(message)) == text
-    theirs = json_format.MessageToJson(message, preserving_proto_field_name=True)
-    assert json.loads(text) == json.loads(theirs)
-    assert json_mapping.decode(kind, json_format.MessageToJson(message).encode()) == message
+    assert decode(kind, text.encode()) == message
+    assert text.encode() == oracle.encode(message)
+    assert decode(kind, json_format.MessageToJson(message).encode()) == message
 
 
 def test_the_golden_form_of_every_kv_message() -> None:
@@ -187,8 +196,8 @@ def test_the_golden_form_of_every_kv_message() -> None:
         (rpc_pb2.CompactionResponse(header=header), f'{{"header":{head}}}'),
     ]
     for message, text in golden:
-        assert json_mapping.encode(message) == text
-        assert json_mapping.decode(type(message), text.encode()) == message
+        assert encode(message) == text
+        assert decode(type(message), text.encode()) == message
 
 
 @pytest.mark.parametrize(
@@ -215,7 +224,7 @@ def test_the_golden_form_of_every_kv_message() -> None:
     ],
 )
 def test_accepted_bodies(body: str, text: str) -> None:
-    assert json_mapping.encode(json_mapping.decode(rpc_pb2.PutRequest, body.encode())) == text
+    assert encode(decode(rpc_pb2.PutRequest, body.encode())) == text
 
 
 @pytest.mark.parametrize(
@@ -231,6 +240,7 @@ def test_accepted_bodies(body: str, text: str) -> None:
         ('{"prev_kv":"true"}', 'proto: invalid value for bool field prevKv: "true"'),
         ('{"lease":"x"}', 'proto: invalid value for int64 field lease: "x"'),
         ('{"lease":" 1"}', 'proto: invalid value for int64 field lease: " 1"'),
+        ('{"lease":"1\u0661"}', 'proto: invalid value for int64 field lease: "1\u0661"'),
         ('{"lease":1.5}', "proto: invalid value for int64 field lease: 1.5"),
         ('{"lease":1e99999999999}', "proto: invalid value for int64 field lease: 1e99999999999"),
         (
@@ -257,17 +267,18 @@ def test_accepted_bodies(body: str, text: str) -> None:
 )
 def test_refused_bodies(body: str, text: str) -> None:
     with pytest.raises(JsonError) as refused:
-        json_mapping.decode(rpc_pb2.PutRequest, body.encode())
+        decode(rpc_pb2.PutRequest, body.encode())
     assert str(refused.value) == text
 
 
 def test_two_members_of_a_oneof_and_deep_nesting_are_refused() -> None:
     body = b'{"success":[{"request_put":{},"requestRange":{}}]}'
     with pytest.raises(JsonError, match=r"oneof etcdserverpb\.RequestOp\.request is already set"):
-        json_mapping.decode(rpc_pb2.TxnRequest, body)
-    deep = b'{"success":[{"request_txn":' * 80 + b"{}" + b"}]}" * 80
+        decode(rpc_pb2.TxnRequest, body)
+    deepest = b'{"success":[{"request_txn":' * 50 + b"%s" + b"}]}" * 50
+    assert encode(decode(rpc_pb2.TxnRequest, deepest % b"{}")).encode() == deepest % b"{}"
     with pytest.raises(JsonError, match="exceeded max recursion depth"):
-        json_mapping.decode(rpc_pb2.TxnRequest, deep)
+        decode(rpc_pb2.TxnRequest, deepest % b'{"success":[{}]}')
 
 
 @pytest.mark.parametrize(
@@ -276,7 +287,7 @@ def test_two_members_of_a_oneof_and_deep_nesting_are_refused() -> None:
 )
 def test_enums_by_name_or_number(order: str, number: int) -> None:
     body = f'{{"sort_order":{order}}}'.encode()
-    message = json_mapping.decode(rpc_pb2.RangeRequest, body)
+    message = decode(rpc_pb2.RangeRequest, body)
     assert message == rpc_pb2.RangeRequest(sort_order=number)  # type: ignore[arg-type]
 
 
@@ -285,17 +296,17 @@ def test_enums_by_name_or_number(order: str, number: int) -> None:
 def test_arbitrary_bytes_are_accepted_or_refused(body: bytes | str) -> None:
     raw = body if isinstance(body, bytes) else body.encode()
     try:
-        message = json_mapping.decode(rpc_pb2.TxnRequest, raw)
+        message = decode(rpc_pb2.TxnRequest, raw)
     except JsonError as error:
         str(error).encode()
     else:
-        json_mapping.encode(message).encode()
+        encode(message).encode()
 
 
 def test_mutated_bodies() -> None:
     rng = random.Random(7)
     chunks = [b'"', b"{", b"}", b"[", b"]", b",", b":", b"null", b"1.5", b"\\u0000", b"\xff", b" "]
-    for _ in range(4000):
+    for _ in range(3000):
         data = bytearray(rng.choice(fuzz_json_mapping.BODIES))
         for _ in range(rng.randrange(4)):
             at = rng.randrange(len(data) + 1)
@@ -304,10 +315,40 @@ def test_mutated_bodies() -> None:
         fuzz_json_mapping.fuzz(bytes([rng.randrange(256)]) + bytes(data))
 
 
+def test_mutated_messages() -> None:
+    rng = random.Random(7)
+    table = table_of(rpc_pb2.TxnRequest.DESCRIPTOR)
+    for _ in range(3000):
+        data = bytearray(json_decoder.decode(table, fuzz_json_mapping.BODIES[2]))
+        data[rng.randrange(len(data))] = rng.randrange(256)
+        fuzz_json_mapping.check_encoder(rpc_pb2.TxnRequest, bytes(data))
+
+
+def test_fields_may_be_encoded_in_any_order_and_repeatedly() -> None:
+    parts = [
+        rpc_pb2.RangeResponse(count=1, kvs=[{"key": b"a"}]),
+        rpc_pb2.RangeResponse(header={"revision": 5, "raft_term": 1}, more=True),
+        rpc_pb2.RangeResponse(kvs=[{"key": b"b"}], count=2),
+        rpc_pb2.RangeResponse(header={"raft_term": 2}),
+    ]
+    unknown_field, more_is_false = b"\xf8\x7f\x01", b"\x18\x00"
+    data = unknown_field.join(part.SerializeToString() for part in parts) + more_is_false
+    table = table_of(rpc_pb2.RangeResponse.DESCRIPTOR)
+    assert json_encoder.encode(table, data) == oracle.encode(rpc_pb2.RangeResponse.FromString(data))
+    with pytest.raises(DecodeError):
+        json_encoder.encode(table, data[:-1])
+
+
 def test_a_large_response_is_encoded_in_chunks() -> None:
     kvs = [kv_pb2.KeyValue(key=b"%06d" % n, value=b"x" * 200) for n in range(5000)]
-    message = rpc_pb2.RangeResponse(kvs=kvs, count=5000)
-    chunks = list(json_mapping.encode_chunks(message))
+    message = rpc_pb2.TxnResponse(responses=[{"response_range": {"kvs": kvs, "count": 5000}}])
+    chunks = list(JsonEncoder(table_of(message.DESCRIPTOR), message.SerializeToString()))
     assert len(chunks) > 5
-    assert max(map(len, chunks)) < json_mapping.CHUNK_CHARS + 1000
-    assert json_format.Parse("".join(chunks), rpc_pb2.RangeResponse()) == message
+    assert max(map(len, chunks)) < CHUNK_BYTES + 1000
+    assert b"".join(chunks) == oracle.encode(message)
+
+
+def test_the_last_chunk_has_all_final_brackets() -> None:
+    message = rpc_pb2.RangeResponse(kvs=[{"value": bytes(CHUNK_BYTES)}] * 2)
+    chunks = list(JsonEncoder(table_of(message.DESCRIPTOR), message.SerializeToString()))
+    assert len(chunks) == 2 and chunks[1].endswith(b'"}]}')

@@ -1,0 +1,9 @@
+from typing import Any, final
+
+@final
+class Field: ...
+
+@final
+class MessageTable: ...
+
+def table_of(descriptor: Any) -> MessageTable: ...

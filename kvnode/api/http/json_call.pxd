@@ -1,0 +1,14 @@
+"""C types for json_call.py."""
+
+from kvnode.api.http.exchange cimport Exchange, HttpResponse
+
+cdef class JsonCall:
+    cdef public Exchange exchange
+    cdef public object services, metadata, timeout, call, timer, requests, responses, status
+    cdef public Py_ssize_t queued_bytes, received_bytes
+    cdef public bint is_stream, is_forwarding_due, is_paused
+
+    cpdef open(self, path)
+    cpdef open_with(self, path, request)
+    cpdef close(self)
+    cpdef write(self, bytes data, Py_ssize_t chunk_bytes_left=*)
