@@ -11,10 +11,13 @@ from collections import OrderedDict
 from collections.abc import Callable
 
 WAKES_PER_TURN = 64  # a woken task runs for about 0.2 ms
+DIRECT_WAKES_MAX = 256  # each writes a small response, in about 20 microseconds
 
 Wake = Callable[[], object]
 
 _waiting: dict[asyncio.AbstractEventLoop, OrderedDict[Wake, int]] = {}
+_direct_wakes = 0
+"""Their weight since waiting ones were last woken."""
 
 
 def wake_soon(wake: Wake, weight: int = 1) -> None:
@@ -29,7 +32,19 @@ def wake_soon(wake: Wake, weight: int = 1) -> None:
     _waiting[loop][wake] = weight
 
 
+def wake_now_or_soon(wake: Wake, weight: int) -> None:
+    """Call `wake` at once, unless many others have been called so. Then use `wake_soon`."""
+    global _direct_wakes
+    if _direct_wakes < DIRECT_WAKES_MAX:
+        _direct_wakes += weight
+        wake()
+    else:
+        wake_soon(wake, weight)
+
+
 def _wake_some(loop: asyncio.AbstractEventLoop) -> None:
+    global _direct_wakes
+    _direct_wakes = 0
     waiting = _waiting[loop]
     wakes_left = WAKES_PER_TURN
     while waiting and wakes_left > 0:

@@ -11,4 +11,5 @@ cdef class JsonCall:
     cpdef open(self, path)
     cpdef open_with(self, path, request)
     cpdef close(self)
+    cdef _wake(self)
     cpdef write(self, bytes data, Py_ssize_t chunk_bytes_left=*)

@@ -1,6 +1,7 @@
 """Connects one HTTP exchange with a call of the gateway's own gRPC services.
 
 A response is converted and written from the callback that delivers it, within the gateway's turn.
+Only a burst of responses is spread over several turns.
 
 Invariants:
   1. A call whose client is not reading buffers at most HTTP_QUEUE_BYTES plus one message. They are
@@ -26,13 +27,14 @@ from kvnode.api.http.exchange import JSON, Exchange, HttpResponse, ResponseState
 from kvnode.api.http.json_requests import StreamGap, metadata_of
 from kvnode.api.local_calls import LocalServices
 from kvnode.api.rpc_table import RPCS
-from kvnode.api.task_throttle import wake_soon
+from kvnode.api.task_throttle import wake_now_or_soon, wake_soon
 from kvnode.base import limits
 from kvnode.base.codes import USER_NOBODY, Grpc
 
 SHORT_BYTES = 64 * limits.KIB
 """A longer response waits for its turn to be encoded."""
 
+BYTES_PER_WEIGHT = 8 * limits.KIB
 CHUNK_WEIGHT = 16
 """For `wake_soon`. A chunk can be one value of a megabyte, so few are encoded in each turn."""
 
@@ -112,14 +114,18 @@ class JsonCall:
         self.exchange.charge(COPIES * len(message))
         if not self.is_stream:
             return  # its status follows at once
-        self.exchange.wake()
+        self._wake()
         if self.queued_bytes > limits.HTTP_QUEUE_BYTES and self.call is not None:
             self.is_paused = True
             self.call.pause()
 
     def _on_end(self, status: int, text: str) -> None:
         self.status = status, text
-        self.exchange.wake()
+        self._wake()
+
+    def _wake(self) -> None:
+        weight = 1 + min(self.queued_bytes // BYTES_PER_WEIGHT, CHUNK_WEIGHT)
+        wake_now_or_soon(self.exchange.wake, weight)
 
     def _on_deadline(self) -> None:
         if self.status is None:

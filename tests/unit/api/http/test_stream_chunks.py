@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import json
 import tracemalloc
+from unittest.mock import Mock
 
 import pytest
 
+from kvnode.api.task_throttle import DIRECT_WAKES_MAX
 from kvnode.base.limits import MIB
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.oracle import json_mapping
@@ -83,6 +85,22 @@ def test_a_deadline_within_a_message_ends_the_stream_after_it() -> None:
         await async_wait_until(lambda: site.calls[0].cancelled)
         assert len(json.loads(await read_chunk(reader))["result"]["events"]) == 2000
         assert json.loads(await read_chunk(reader))["error"]["code"] == 4
+        writer.close()
+
+    serve(case)
+
+
+def test_a_burst_of_messages_lets_other_clients_run() -> None:
+    async def case(site: FakeSite, served: Served) -> None:
+        raw = response_with(1, 1).SerializeToString()
+        reader, writer = await watch(site, served, raw)
+        (connection,) = served.http.connections
+        connection.transport = Mock(wraps=connection.transport)
+        for _ in range(2 * DIRECT_WAKES_MAX):
+            site.calls[0].reply(raw)
+        assert connection.transport.write.call_count <= DIRECT_WAKES_MAX
+        for _ in range(1 + 2 * DIRECT_WAKES_MAX):
+            assert b"events" in await read_chunk(reader)
         writer.close()
 
     serve(case)
