@@ -67,6 +67,7 @@ class MetricReadings:
     """The ids of all members, including this one."""
     certificates: Mapping[str, float]
     """The Unix time at which each kind of certificate expires."""
+    auth_revision: int = 1
     leases_renewed: int = 0
     leases_expired: int = 0
     is_extensive: bool = False
@@ -190,7 +191,7 @@ def _add_member(page: MetricsPage, readings: MetricReadings) -> None:
     add(metrics.QUOTA_BYTES, status.quota_bytes)
     add(metrics.READ_TRANSACTIONS, 1)
     add(metrics.KEYS, readings.keys)
-    add(metrics.AUTH_REVISION, status.auth_revision)
+    add(metrics.AUTH_REVISION, readings.auth_revision)
     add(metrics.CORRUPTION, sum(text.startswith(CORRUPTION_WARNING) for text in status.warnings))
     add(metrics.DISK_FULL, status.disk_full)
     add(metrics.QUARANTINED, bool(status.quarantine))

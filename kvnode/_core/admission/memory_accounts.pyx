@@ -656,6 +656,20 @@ cdef class AccountHolder:
         # This makes the load meter look up the client's totals and rate limit again.
         client.epoch = UNBOUND
 
+    def count_as(self, AccountHolder connection not None) -> None:
+        """Counts a call for a connection's client, which is cheaper than describing that again.
+
+        The call has a name of its own, because a proxy carries the calls of many programs.
+        """
+        if self.account == NULL or connection.account == NULL:
+            return
+        self.account.address = connection.account.address
+        self.account.author = connection.account.author
+        self.account.grantor = connection.account.grantor
+        self.account.client.host = connection.account.client.host
+        self.account.client.common_name = connection.account.client.common_name
+        self.account.client.epoch = UNBOUND
+
     def set_name(self, bytes name not None) -> None:
         """Records the name that its client gives itself. The first one stays."""
         if self.account != NULL:

@@ -1,7 +1,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode._core.http2.call_input import CallInput
 from kvnode._core.http2.calls import MethodHandler
 from kvnode._core.http2.streams import Streams
@@ -49,7 +49,6 @@ class LocalCall(LocalClient):
         on_message: Callable[[bytes], object],
         on_end: Callable[[int, str], object],
         peer: SocketAddress,
-        author: bytes,
     ) -> None: ...
     def send(self, message: bytes) -> None: ...
     def half_close(self) -> None: ...
@@ -79,4 +78,5 @@ class InProcessStreams(Streams):
         user: int = 0,
         peer: SocketAddress = None,
         author: bytes = b"",
+        connection: AccountHolder | None = None,
     ) -> LocalCall: ...

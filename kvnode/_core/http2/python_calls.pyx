@@ -271,13 +271,12 @@ cdef class LocalCall(LocalClient):
     cdef readonly bint done
     cdef readonly object peer
 
-    def __init__(self, accounts, on_message, on_end, peer, bytes author not None):
+    def __init__(self, accounts, on_message, on_end, peer):
         self.on_message = on_message
         self.on_end = on_end
         self.chunks = []
         self.peer = peer
         self.holder = AccountHolder(accounts, self.evict)
-        self.holder.set_peer(peer, author)
 
     def send(self, bytes message not None) -> None:
         """Sends one request message."""
@@ -418,17 +417,20 @@ cdef class InProcessStreams(Streams):
         uint32_t user=0,
         peer=None,
         bytes author not None=b"",
+        AccountHolder connection=None,
     ) -> LocalCall:
         """Calls a routed method as `user`, or as the owner of a token in `metadata`.
 
-        `peer` and `author` are those of the client for which the call is made. It counts as
-        that client's load if `metadata` has a user-agent. Without `metadata` it is internal, as the
-        steps of a Lock are.
+        `peer` and `author` are those of the client for which the call is made. With that
+        client's `connection`, it has the connection's author, and counts as its load. Without
+        `metadata` it is internal, as the steps of a Lock are.
         Flushes call `on_message(bytes)` for each response and finally `on_end(status, text)`.
         """
-        cdef LocalCall call = LocalCall(self.accounts, on_message, on_end, peer, author)
-        if metadata and "user-agent" in metadata:
-            call.holder.count_as_client(peer, is_connection=False)
+        cdef LocalCall call = LocalCall(self.accounts, on_message, on_end, peer)
+        if connection is None:
+            call.holder.set_peer(peer, author)
+        else:
+            call.holder.count_as(connection)
         cdef Stream *stream = call.start(self, path.encode(), call.holder.account)
         if stream != NULL:
             stream.user = user

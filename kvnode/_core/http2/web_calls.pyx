@@ -2,7 +2,7 @@
 """Lets Python read and respond to HTTP/2 requests that are not gRPC calls.
 
 `WebCalls` receives all such requests on connections created with `web`. They share streams, flow
-control and memory limits with gRPC calls. api/http/http2 adapts them to ASGI.
+control and memory limits with gRPC calls. api/http/http2 passes them to the application.
 
 Invariants:
   1. The unread part of a request body stays in the stream and is charged to the client, like an

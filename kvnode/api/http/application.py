@@ -130,7 +130,7 @@ class Application:
         return request.scheme == "https" or "*" in hosts or _host(request) in hosts
 
     def version(self, exchange: Exchange) -> HttpResponse:
-        downgrade = self.site.status().downgrade
+        downgrade = self.site.downgrade()
         cluster, storage = downgrade or ETCD_CLUSTER_VERSION, downgrade or ETCD_STORAGE_VERSION
         text = f'{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{cluster}","storage":"{storage}"}}'
         return HttpResponse(200, text.encode(), [JSON])

@@ -4,7 +4,7 @@ from kvnode.api.http.exchange cimport Exchange, Request
 
 cdef class Http1Exchange(Exchange)
 
-cdef class Http1Connection:
+cdef class _Connection:
     cdef public object loop, transport, app, connections, body_bytes_max, scheme, user, peer
     cdef public object holder, parser, timer, stall_timer
     cdef public Http1Exchange exchange
@@ -20,7 +20,7 @@ cdef class Http1Connection:
     cdef _cancel_timer(self)
 
 cdef class Http1Exchange(Exchange):
-    cdef public Http1Connection connection
+    cdef public _Connection connection
     cdef public bytes body, unsent_head
     cdef public bint http10, keep_alive, awaits_continue, chunked, in_chunk
 

@@ -29,7 +29,7 @@ from kvnode.api.local_calls import LocalServices
 from kvnode.api.rpc_table import RPCS
 from kvnode.api.task_throttle import wake_now_or_soon, wake_soon
 from kvnode.base import limits
-from kvnode.base.codes import USER_NOBODY, Grpc
+from kvnode.base.codes import Grpc
 
 SHORT_BYTES = 64 * limits.KIB
 """A longer response waits for its turn to be encoded."""
@@ -83,9 +83,8 @@ class JsonCall:
             self._on_message,
             self._on_end,
             self.metadata,
-            USER_NOBODY,
-            exchange.request.peer,
-            exchange.holder.author,
+            peer=exchange.request.peer,
+            connection=exchange.holder,
         )
         if self.timeout is not None:
             call.set_timeout(self.timeout)  # so that the metrics tell a timeout from a cancellation

@@ -21,7 +21,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import cached_property
-from typing import Any, cast
+from typing import Any
 
 from kvnode._core.http2.web_calls import WebCall
 from kvnode._core.shared.connection_errors import guarded
@@ -70,7 +70,7 @@ class HttpServer:
             elif not transport.is_closing():
                 connection = self.protocol(transport, app, self.site, self.connections)
                 transport.resume_reading()
-                transport.set_protocol(cast("asyncio.Protocol", connection))
+                transport.set_protocol(connection)
                 connection.data_received(first)
 
         transport.pause_reading()

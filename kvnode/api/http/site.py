@@ -27,6 +27,9 @@ class Site(LocalServices, Protocol):
 
     def status(self) -> MemberStatus: ...
 
+    def downgrade(self) -> str:
+        """Return the version that the cluster is downgraded to, or ""."""
+
     def why_not_ready(self) -> str:
         """Return why this member has not finished its start, or "" once it has."""
 

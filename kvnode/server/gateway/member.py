@@ -8,6 +8,7 @@ node's processes share, and passes requests to the part of the gateway that serv
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 from typing import NamedTuple
 
 from kvnode._core.lease.owners import lease_counts
@@ -62,6 +63,9 @@ from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT,
 from kvnode.storage.quarantine import read_quarantine
 
 LEASE_OWNERS_MAX = 2000  # in a report of the load
+
+_decode_member_table = lru_cache(1)(MemberTable.decode)
+"""Each probe reads the table, but it rarely changes, and decoding it costs more than the rest."""
 
 
 class _DatabaseStatus(NamedTuple):
@@ -134,7 +138,13 @@ class LocalMember:
         return list(self.member_table().members.values()) or self.initial_members
 
     def member_table(self) -> MemberTable:
-        return MemberTable.decode(self.view.get(TREE_META, b"members") or b"")
+        return _decode_member_table(self.view.get(TREE_META, b"members") or b"")
+
+    def downgrade(self) -> str:
+        """Return `status().downgrade`, without the cost of the other fields."""
+        if self._quarantine_reason():
+            return ""
+        return (self.view.get(TREE_META, b"downgrade") or b"").decode()
 
     def has_session(self, session: int, user: int) -> bool:
         """Return whether the database has this user's session. A lagging member may lack it."""
@@ -219,7 +229,6 @@ class LocalMember:
             for alarm in stored.alarms
             if alarm.kind == ALARM_CORRUPT and alarm.automatic
         )
-        _, auth_revision = self.users.refresh_state()
         warnings = self._storage_warnings()
         silences = self.context.heartbeats.silences()
         if stalled := describe_stalls(silences, STALLED_SECONDS):
@@ -230,7 +239,6 @@ class LocalMember:
             quota_bytes=self.context.config.quota_backend_bytes,
             leader=self.cluster.leader(),
             learner=self.cluster.is_learner and not self.availability.expects_promotion,
-            auth_revision=auth_revision,
             committed_index=counters.get(COMMIT) & ~SOLE,
             applied_index=counters.get(APPLIED),
             term=counters.get(TERM),
@@ -242,7 +250,7 @@ class LocalMember:
             quarantined_peers=quarantined - {self.member_id},
             downgrade=stored.downgrade,
             backup_ms=stored.backup_ms,
-            format=table.decode_table(stored.member_table).format or self.cluster.format,
+            format=_decode_member_table(stored.member_table).format or self.cluster.format,
             silences=silences,
         )
 

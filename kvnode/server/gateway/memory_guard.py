@@ -3,7 +3,7 @@
 Each client has an *account*, which is charged for the requests and responses held for it.
 
 The accounts (`_core/admission/memory_accounts`) make clients wait long before this limit. But
-libzmq, OpenSSL, h11 and the WebSocket library allocate on their own, and hostile input can cost
+libzmq, OpenSSL and the WebSocket library allocate on their own, and hostile input can cost
 them many times its size. So this module measures the process. At the limit, it disconnects the
 clients with the largest accounts. docs/internals/memory.md lists what a client can make the gateway
 allocate.

@@ -65,6 +65,7 @@ class HttpSite:
         self.open_local = self.http2.open_local
         self.request_turn = turns.soon
         self.status = member.status
+        self.downgrade = member.downgrade
         self.why_not_ready = readiness.why_not_ready
         self.read = member.requests.read
         self.accounts = self.http2.accounts
@@ -119,6 +120,7 @@ class HttpSite:
         self.publish()
         member = self.member
         status = self.status()
+        _, auth_revision = member.users.refresh_state()
         keys = 0
         if member.view.store is not None and not status.quarantine:
             with member.view.begin_read() as txn:
@@ -140,6 +142,7 @@ class HttpSite:
                 regions=self.regions,
                 use=read_usage(self.process_ids()),
                 keys=keys,
+                auth_revision=auth_revision,
                 members=members,
                 certificates=expiries,
                 leases_renewed=member.counters.get(LEASES_RENEWED),

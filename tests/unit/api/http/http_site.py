@@ -97,6 +97,9 @@ class FakeSite:
     def status(self) -> MemberStatus:
         return self.state
 
+    def downgrade(self) -> str:
+        return self.state.downgrade
+
     def why_not_ready(self) -> str:
         return self.not_ready
 
@@ -112,6 +115,7 @@ class FakeSite:
         user: int = 0,
         peer: object = None,
         author: bytes = b"",
+        connection: object = None,
     ) -> FakeCall:
         call = FakeCall(self, path, on_message, on_end)
         self.calls.append(call)

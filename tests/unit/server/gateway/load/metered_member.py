@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from google.protobuf.message import Message
 
-from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode._core.gateway.watch_calls import WatchCalls
 from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.base.codes import Kind
@@ -25,6 +25,9 @@ class ClientCall:
         self.messages: list[bytes] = []
         self.status: int | None = None
         self.text = ""
+        connection = AccountHolder(member.http2.accounts, lambda: None)
+        connection.set_peer((host, 1))
+        connection.count_as_client((host, 1), is_connection=False)
         self.made = member.http2.open_local(
             kind.request.rpc,
             self.messages.append,
@@ -32,7 +35,9 @@ class ClientCall:
             {"user-agent": name},
             user,
             (host, 1),
+            connection=connection,
         )
+        connection.close()
 
     def on_end(self, status: int, text: str) -> None:
         self.status = status
