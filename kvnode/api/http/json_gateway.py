@@ -175,6 +175,7 @@ class JsonGateway:
         body = yield from read_body(call.exchange, self.bytes_max)
         request = yield from parse(call.exchange, route.request, body, self.site.config)
         del body
+        call.exchange.holder.message_done()  # a large response needs a turn of its own
         if route.rpc.name == "Range" and may_be_large(request):
             yield from self._serve_large_range(route, call, request)
             return

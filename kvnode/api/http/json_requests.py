@@ -115,6 +115,9 @@ def read_body(exchange: Exchange, bytes_max: int) -> Steps[bytes]:
     """Return the whole body of a unary call. Raises BodyError."""
     body = bytearray()
     seconds_left = limits.HTTP_BODY_SECONDS  # waiting for memory does not count
+    length = exchange.request.headers.get(b"content-length", b"")
+    if length.isdigit() and int(length) > limits.HTTP_AHEAD_BYTES_MAX:
+        yield from _wait_for_memory(exchange)  # before a `take` lets the connection read more
     while not exchange.is_body_taken:
         if chunk := exchange.take():
             body += chunk

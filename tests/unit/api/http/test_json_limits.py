@@ -13,7 +13,7 @@ from kvnode.api.http import json_requests
 from kvnode.base import limits
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.waiting import async_wait_until
-from tests.unit.api.http.http_site import FakeSite, Served, serve
+from tests.unit.api.http.http_site import PUT, FakeSite, Served, serve
 
 LARGE_PUT = b'{"key":"%s"}' % (b"A" * 1_000_000)
 
@@ -69,6 +69,27 @@ def test_a_body_leaves_the_parsers_queue_with_its_connection() -> None:
         await async_wait_until(queued.future.cancelled)
         assert site.accounts.in_bytes == 0 and not site.calls
         is_over.set()
+        writer.close()
+
+    serve(case)
+
+
+def test_a_body_takes_its_turn_before_it_is_sent_and_until_it_is_parsed() -> None:
+    async def case(site: FakeSite, served: Served) -> None:
+        site.handlers[PUT] = lambda request: None
+        other = AccountHolder(site.accounts, lambda: None)
+        other.add(site.accounts.budget.total // 3)
+        reader, writer = await served.open()
+        writer.write(b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\n")
+        writer.write(b"Content-Length: %d\r\n\r\n" % len(LARGE_PUT))
+        await async_wait_until(served.http.busy)
+        (connection,) = served.http.connections
+        assert connection.exchange.awaits_continue
+        site.accounts.tick()
+        assert b" 100 " in await reader.readline()
+        writer.write(LARGE_PUT)
+        await async_wait_until(lambda: site.calls)
+        assert connection.holder.wait_if_congested(lambda: None), "its turn has ended"
         writer.close()
 
     serve(case)
