@@ -122,6 +122,9 @@ bench: setup ## compare kvnode with etcd on this machine
 bench-large: setup ## the longer comparisons
 	@$(PY) -m bench --large --seconds 5 $(ARGS)
 
+bench-wide: setup ## every operation through every interface, against etcd
+	@$(PY) -m bench.wide $(ARGS)
+
 bench-instructions: setup ## check whether a change slows the request path
 	@$(PY) -m bench.instructions $(ARGS)
 
@@ -184,4 +187,4 @@ release: ## build the release tarball in dist/
   bench bench-large bench-publish bench-core bench-costs bench-storm bench-network bench-stores \
   sim sim-many sim-bugs sim-coverage fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs \
   docs-serve test-full test-upstream help bench-first-run bench-instructions lint wheel release \
-  data-rewrite peers clean bench-planned bench-imports
+  data-rewrite peers clean bench-planned bench-imports bench-wide
