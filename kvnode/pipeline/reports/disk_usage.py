@@ -16,8 +16,9 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from heapq import nlargest
+from heapq import heappush, heappushpop, nlargest
 from operator import attrgetter
+from os.path import commonprefix
 
 import msgspec
 
@@ -158,12 +159,12 @@ def usage_of_records(
         largest = nlargest(top, largest + sizes, _all_bytes)
         most_written += [size for size in sizes if size.writes > 1]
         most_written = nlargest(top, most_written, attrgetter("writes"))
-    total = folders.finish()
+    total, largest_folders = folders.finish()
     return Usage(
         revision=max(revision, compacted, 1),
         compacted=compacted,
         total=total,
-        folders=folders.largest,
+        folders=largest_folders,
         folder_count=folders.count,
         largest=largest,
         most_written=most_written,
@@ -280,6 +281,17 @@ class _KeySizes:
         self._run_bytes = 0
 
 
+class _Folder(msgspec.Struct, gc=False):
+    """A folder's name is `size.key[:end]`. It is cut out only for the folders that are listed.
+
+    Otherwise a key with n levels would cost n names of up to its own length.
+    """
+
+    size: Size
+    end: int
+    number: int  # in the order of the names
+
+
 class _FolderSizes:
     """Adds up sorted keys by folder, and keeps the largest folders.
 
@@ -288,46 +300,42 @@ class _FolderSizes:
     """
 
     def __init__(self, prefix: bytes, depth: int, limit: int | None) -> None:
-        self.largest: list[Size] = []
         self.count = 0
         self._depth = depth
         self._limit = limit
-        self._open = [Size(prefix)]  # the folders of the last key, from the prefix down
+        self._open = [_Folder(Size(prefix), len(prefix), 0)]  # those of the last key, from the top
+        self._innermost = prefix  # the name of the last of those
+        self._largest: list[tuple[int, int, _Folder]] = []  # a heap
 
     def add(self, sizes: list[Size]) -> None:
         path = self._open
         depth = self._depth
-        folder = path[-1]
         for size in sizes:
             key = size.key
-            while not key.startswith(folder.key):
-                folder = self._close()
-            while len(path) <= depth and (match := _next_folder(key, len(folder.key))):
-                folder = Size(key[: match.end()])
-                path.append(folder)
-            _include(folder, size)
-        if self._limit is not None:
-            self._sort()
+            if not key.startswith(self._innermost):
+                self._close_below(len(commonprefix([key, self._innermost])))  # noqa: RUF071
+            while len(path) <= depth and (match := _next_folder(key, path[-1].end)):
+                self.count += 1
+                path.append(_Folder(Size(key), match.end(), self.count))
+            self._innermost = key[: path[-1].end]
+            _include(path[-1].size, size)
 
-    def finish(self) -> Size:
-        """Returns the total of the prefix."""
-        while len(self._open) > 1:
-            self._close()
-        self._sort()
-        return self._open[0]
+    def finish(self) -> tuple[Size, list[Size]]:
+        """Returns the total of the prefix, and the largest folders in descending order."""
+        self._close_below(self._open[0].end)
+        largest = [folder for _, _, folder in sorted(self._largest, reverse=True)]
+        for folder in largest:
+            folder.size.key = folder.size.key[: folder.end]
+        return self._open[0].size, [folder.size for folder in largest]
 
-    def _close(self) -> Size:
-        """Ends the innermost folder, and returns its parent."""
-        folder = self._open.pop()
-        _include(self._open[-1], folder)
-        self.largest.append(folder)
-        self.count += 1
-        return self._open[-1]
-
-    def _sort(self) -> None:
-        self.largest.sort(key=key_of)  # a folder comes before a subfolder of the same size
-        self.largest.sort(key=_all_bytes, reverse=True)
-        self.largest = self.largest[: self._limit]
+    def _close_below(self, end: int) -> None:
+        """Closes the folders whose names are longer than `end` bytes."""
+        while self._open[-1].end > end:
+            folder = self._open.pop()
+            _include(self._open[-1].size, folder.size)
+            push = heappushpop if len(self._largest) == self._limit else heappush
+            # A folder comes before a subfolder of the same size.
+            push(self._largest, (_all_bytes(folder.size), -folder.number, folder))
 
 
 def _include(folder: Size, size: Size) -> None:

@@ -213,3 +213,17 @@ def test_many_folders_take_little_memory() -> None:
         assert tracemalloc.get_traced_memory()[1] < 60e6  # all of them would take 130 MB
     finally:
         tracemalloc.stop()
+
+
+def test_a_deep_key_costs_memory_in_proportion_to_its_length() -> None:
+    levels = 10_000
+    keys = [b"a/" * levels + b"x", b"a/" * (levels // 2) + b"b/" * levels]
+    tracemalloc.start()
+    try:
+        found = usage_of_records([[record(key, b"") for key in keys]], depth=10 * levels, limit=2)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert [(size.key, size.keys) for size in found.folders] == [(b"a/", 2), (b"a/a/", 2)]
+    assert found.folder_count == 2 * levels
+    assert peak < 1000 * levels
