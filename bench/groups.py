@@ -101,9 +101,7 @@ LARGE = {
         "Other requests",
         [
             requests.mix,
-            requests.swaps,
             requests.watch_events,
-            requests.leases,
             requests.native_puts,
         ],
     ),
@@ -180,9 +178,7 @@ FOR_DEVELOPERS = {
         [partial(generator.throughput, server=name) for name in ("etcd", "kvnode")],
     ),
     "generator_memory": Group("The load generator's memory", [generator.memory]),
-    "python_clients": Group("Python clients, on a small store", [python_clients.rows]),
     "idle_watches": Group("One member: idle watches", [watches.idle_streams]),
-    "watch_events": Group("One member: watches that get every put", [watches.events]),
     "locks": Group("Locks, with distant members", [clusters.free_locks], emulates_network=True),
     "console": Group("The console", [console.rows]),
     "rollback": Group(

@@ -27,6 +27,7 @@ from bench.planned.figures import TITLES as PLANNED_TITLES
 from bench.sections import cpu_key, page_sections, readme_table
 from bench.storm.figures import TITLES as STORM_TITLES
 from bench.summary import COMPARED_STORE, PEAK_MEMORY, README_CLUSTERS, THROUGHPUT, Key
+from bench.wide.figures import TITLES as WIDE_TITLES
 
 PANELS = {
     title: [("zones", point_name(kind, clients) + ending) for clients in IN_FLIGHT]
@@ -43,7 +44,7 @@ README_ROWS = set(chain(README_CLUSTERS, *PANELS.values(), THROUGHPUT, map(cpu_k
 README_PYTHON = "Debian's Python"
 """The container image has this build."""
 TITLES = {name: group.title for name, group in PUBLISHED.items()}
-TITLES |= STORE_TITLES | STORM_TITLES | FAULT_TITLES | PLANNED_TITLES
+TITLES |= STORE_TITLES | STORM_TITLES | FAULT_TITLES | PLANNED_TITLES | WIDE_TITLES
 
 
 def tables(rows: list[Row]) -> str:
@@ -70,8 +71,7 @@ def _merge(published: list[Row], measured: list[Row]) -> dict[Key, Row]:
     """Returns the rows to publish, by group and name.
 
     `make bench` measures whole groups, so their old rows go: a renamed row would otherwise stay
-    for good. Connection storms, planned operations and large stores can be measured in parts,
-    and keep their other rows.
+    for good. The other benchmarks can be measured in parts, and keep their other rows.
     """
     renewed = {row.group for row in measured} & PUBLISHED.keys()
     kept = [row for row in published if row.group not in renewed]

@@ -8,6 +8,7 @@ from statistics import median
 from bench.harness.rows import CPU_SUFFIX, Row
 from bench.planned import figures as planned
 from bench.summary import PAGE_TABLES, README_TABLE, Key, Table
+from bench.wide import page as wide
 from kvnode.loadgen.output.summary import figure, ratios, spread
 
 Rows = Mapping[Key, Row]
@@ -16,10 +17,11 @@ Rows = Mapping[Key, Row]
 def page_sections(rows: Rows) -> dict[str, str]:
     """Returns the generated parts of the benchmarks page, by the name in their markers."""
     shown = [rows[key] for table in PAGE_TABLES.values() for key in table.labels if key in rows]
-    shown += [row for row in rows.values() if row.group == planned.GROUP]
+    shown += [row for row in rows.values() if row.group in (planned.GROUP, *wide.GROUPS)]
     runs = list(dict.fromkeys(row.conditions for row in shown))
     sections = {name: _page_table(rows, table, runs) for name, table in PAGE_TABLES.items()}
     sections["planned"] = markdown(*planned.page_table(rows, runs))
+    sections["wide"] = markdown(*wide.page_table(rows.values(), runs))
     return sections | {"runs": "\n".join(f"{n}. {run}" for n, run in enumerate(runs, 1))}
 
 

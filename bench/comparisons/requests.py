@@ -74,14 +74,6 @@ def native_batches(options: Options) -> Iterator[Row]:
     )
 
 
-def swaps(options: Options) -> Iterator[Row]:
-    swap = {"kind": "swap", "among": 20_000, "distribution": "sequential"}
-    yield rate_row(
-        "Compare-and-swap, 100 in flight",
-        ordinary_cluster(options).run({"swap": swap}, clients=100),
-    )
-
-
 def list_name(keys: int, writes: str) -> str:
     return f"A list of {keys:,} keys in pages of {PAGE_KEYS}, {writes}"
 
@@ -135,10 +127,3 @@ def watch_events(options: Options) -> Iterator[Row]:
         PUTS, clients=10, watchers=[{"streams": 10, "per_stream": 10}]
     )
     yield rate_row("Events to 100 watches, from 10 writers", results, "watch")
-
-
-def leases(options: Options) -> Iterator[Row]:
-    yield rate_row(
-        "Leases granted and revoked, 100 in flight",
-        ordinary_cluster(options).run({"grant": {"kind": "grant"}}, clients=100),
-    )

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from bench.harness.rows import Options, Row
-from bench.harness.servers import PUTS, SIDES, Metered, alternate, filled, rate_row, row, running
+from bench.harness.servers import SIDES, alternate, running
 from kvnode.proto import rpc_pb2
 from tests.faults.memory.greedy_client import PREFACE, data, h2_frame, head
 
@@ -55,16 +55,3 @@ def idle_streams(options: Options) -> Iterator[Row]:
     baseline, kvnode = alternate(options.rounds, SIDES, lambda name: idle_percent(options, name))
     name = f"CPU for {STREAMS:,} streams with progress every {PROGRESS_SECONDS} s"
     yield Row(name, "%", baseline, kvnode, higher=False)
-
-
-def events(options: Options) -> Iterator[Row]:
-    def cpu_us_per_put(metered: Metered) -> float:
-        return metered.cpu_seconds / metered.revisions * 1e6
-
-    pair = filled(options.scaled(0.01), 1)
-    for streams, per_stream, writers in ((1, 1, 100), (10, 10, 10), (10, 10, 100), (10, 10, 1000)):
-        watchers = [{"streams": streams, "per_stream": per_stream}]
-        results = pair.run(PUTS, clients=writers, watchers=watchers)
-        load = f"watches: {streams * per_stream}, writers: {writers}"
-        yield rate_row(f"Events ({load})", results, "watch")
-        yield row(f"CPU time per put ({load})", "µs", results, cpu_us_per_put, higher=False)

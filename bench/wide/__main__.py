@@ -4,6 +4,7 @@ make bench-wide                                   all rows
 make bench-wide ARGS="'^JSON: get' /metrics"      the rows that match a regular expression
 make bench-wide ARGS="--secure"                   three members, with mutual TLS and a login
 make bench-wide ARGS="--list"                     only the names
+make bench-wide ARGS="--save"                     for the table of `make bench-publish`
 
 A ratio is kvnode / peer, so lower is better. The command fails if an answer is wrong.
 """
@@ -23,9 +24,11 @@ from operator import attrgetter, call
 from pathlib import Path
 
 from bench.harness.conditions import describe_run
-from bench.harness.rows import ROOT, Options
+from bench.harness.rows import FULL_KEYS, ROOT, Options, results_path, save_rows
 from bench.harness.servers import SIDES, alternate
 from bench.wide import figures
+from bench.wide.clients import rows as clients
+from bench.wide.commands import rows as commands
 from bench.wide.comparison import Comparison, Cost, Measure
 from bench.wide.dataset import Dataset
 from bench.wide.server import rows as server
@@ -35,7 +38,9 @@ from tests.support.servers import etcd
 
 def select(args: argparse.Namespace) -> list[Comparison]:
     data = Dataset(args.seed, args.keys)
-    rows = [*server.comparisons(data, args.seconds)]
+    rows = [*server.comparisons(data, args.seconds), *commands.comparisons(data, args.secure)]
+    if not args.secure:  # the Go client has no encryption
+        rows += clients.comparisons(data, args.seconds)
     return [row for row in rows if any(re.search(pattern, row.name) for pattern in args.rows)]
 
 
@@ -80,6 +85,7 @@ def parse(argv: Sequence[str] | None) -> argparse.Namespace:
     add("--seed", type=int, default=0, help="varies all sizes by up to 10%%  [0]")
     add("--dir", type=Path, default=ROOT / "build", help="for the servers' data")
     add("--node-flag", action="append", default=[], help="for kvnode serve")
+    add("--save", action="store_true", help="save the rows for `make bench-publish`")
     return parser.parse_args(argv)
 
 
@@ -92,11 +98,18 @@ def main(argv: Sequence[str] | None = None) -> int:
         return 0
     if not etcd.find("etcd"):
         sys.exit(etcd.why_missing())
-    print(describe_run(), figures.HEAD, sep="\n", file=sys.stderr)
+    conditions = (
+        f"{describe_run()}, `{'--secure ' * args.secure}--keys {args.keys} "
+        f"--seconds {args.seconds:g} --rounds {args.rounds} --seed {args.seed}`"
+    )
+    print(conditions, figures.HEAD, sep="\n", file=sys.stderr)
     results = []
     for result in measure(rows, args):
         print(result.line(), file=sys.stderr)
         results.append(result)
+        if args.save:
+            rows_to_save = result.saved_as(figures.GROUPS[args.secure], conditions)
+            save_rows(results_path(FULL_KEYS), rows_to_save)
     print("", figures.report(results), sep="\n")
     missed = sum(result.misses_goal for result in results)
     print(f"\nRows: {len(rows)}. Above their goal: {missed}. Failed: {len(rows) - len(results)}.")

@@ -8,6 +8,9 @@ from typing import NamedTuple
 from bench.wide.dataset import Fill
 from bench.wide.store import Store
 
+TOOL_GOAL = 2.5
+"""For commands and clients on large inputs."""
+
 
 class WrongAnswerError(Exception):
     """An operation has failed, or its result is not the expected one."""

@@ -1,4 +1,4 @@
-"""Turns the costs of the wide comparison into rows, and the rows into tables."""
+"""Turns the costs of the wide comparison into rows, and prints them."""
 
 from __future__ import annotations
 
@@ -6,10 +6,20 @@ from collections.abc import Iterable, Sequence
 from statistics import median
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from bench.harness.rows import Row
 from bench.wide.comparison import Comparison, Cost
 from kvnode.loadgen.output.summary import figure
 
+GROUPS = "wide", "wide_secure"
+TITLES = dict(
+    zip(
+        GROUPS,
+        ("Every interface: one member", "Every interface: three secure members"),
+        strict=True,
+    )
+)
 CPU = ": CPU time"
 HEAD = (
     f"{'':58}{'time, µs':^28}{'CPU time, µs':^28}\n{'':58}"
@@ -32,6 +42,9 @@ class Result(NamedTuple):
     @property
     def misses_goal(self) -> bool:
         return self.goal is not None and self.cpu_ratio > self.goal
+
+    def saved_as(self, group: str, conditions: str) -> list[Row]:
+        return [replace(row, group=group, conditions=conditions) for row in (self.time, self.cpu)]
 
     def line(self) -> str:
         """Returns the result as a line below HEAD."""

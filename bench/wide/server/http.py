@@ -166,7 +166,8 @@ class WebSocket(Json):
         socket = await connect(
             f"{scheme}://{self._url.netloc}{HTTP_PATHS[rpc.path]}",
             ssl=self.store.tls_context("http/1.1"),
-            additional_headers=self._headers,
+            # etcd ignores the header Authorization here.
+            subprotocols=["Bearer", self.store.token] if self.store.token else None,
             compression=None,
             max_size=None,
             proxy=None,

@@ -1,0 +1,1 @@
+"""The rows that measure commands, in the CPU time of their own process."""
