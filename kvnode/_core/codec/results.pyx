@@ -1,4 +1,4 @@
-"""Decodes responses into Python objects without the protobuf package.
+"""Decodes responses into Python objects without the protobuf package, and encodes them again.
 
 Each result class gets one `ResultDecoder`, which is built from the types of its fields.
 
@@ -11,11 +11,12 @@ A *stamp* is a revision's time, author and message. In a list of keys or events,
 only with the first key of each revision. The decoder gives the same object to the others.
 """
 
+from cpython.long cimport PyLong_AsUnsignedLongLongMask
 from cpython.object cimport Py_TYPE, PyObject, PyTypeObject
 from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_slice
 from kvnode._core.bytes.protobuf_fields cimport (
     WIRE_DELIMITED,
     WIRE_VARINT,
@@ -23,20 +24,26 @@ from kvnode._core.bytes.protobuf_fields cimport (
     delimited_number,
     fields_of,
     next_field,
+    put_int_field,
+    put_message_field,
 )
-from kvnode._core.bytes.slices cimport bytes_of, slice_of
+from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
 
 from kvnode.base.errors import DecodeError
+from kvnode.base.wire.protobuf_wire import encode_fields
 
 cdef extern from "Python.h":
     object PyType_GenericAlloc(PyTypeObject *cls, Py_ssize_t items)
     ctypedef int (*descrsetfunc)(PyObject *descriptor, object target, object value) except -1
     void *PyType_GetSlot(PyTypeObject *cls, int slot) except? NULL
     int Py_tp_descr_set
+    bint PyGC_Disable()
+    bint PyGC_Enable()
 
 cdef enum:
     FIELDS_MAX = 16
     DEPTH_MAX = 100
+    ETCD_NUMBER_MAX = 15  # fields with higher numbers are extensions
 
     INT = 0  # int64, also enums
     UNSIGNED = 1  # uint64
@@ -127,7 +134,52 @@ cdef class ResultDecoder:
 
     def decode(self, bytes data not None):
         """Returns an instance of the class. Errors: DecodeError."""
-        return self.read(slice_of(data), 0, None)
+        # New results can't be garbage yet. Searching them for cycles, again and again while a long
+        # list grows, would take longer than decoding it.
+        cdef bint was_collecting = PyGC_Disable()
+        try:
+            return self.read(slice_of(data), 0, None)
+        finally:
+            if was_collecting:
+                PyGC_Enable()
+
+    def encode(self, result) -> bytes:
+        """Returns etcd's message for an instance of the class, without kvnode's own fields."""
+        cdef kv_buf buf = empty_buf()
+        cdef int at
+        try:
+            for at in range(self.count):
+                if self.fields[at].tag >> 3 > ETCD_NUMBER_MAX:
+                    continue
+                value = self.descriptors[at].__get__(result)
+                if self.fields[at].many:
+                    for item in value:
+                        self.write(&buf, at, item)
+                elif value is not None:
+                    self.write(&buf, at, value)
+            return take_bytes(&buf)
+        finally:
+            kv_buf_free(&buf)
+
+    cdef int write(self, kv_buf *buf, int at, value) except -1:
+        """Appends one value of a field. A zero value is left out, unless it is in a list."""
+        cdef ResultField *field = &self.fields[at]
+        cdef bytes data
+        if field.kind == CHOICE:
+            value = self.details[at].index(value)
+        if field.tag & 7 == WIRE_VARINT:
+            put_int_field(buf, field.tag, PyLong_AsUnsignedLongLongMask(value))
+            return 0
+        if field.kind == MESSAGE:
+            data = self.details[at].encode(value)
+        elif field.kind == ONE_OF:
+            number = [(<ResultDecoder> one).cls for one in self.details[at]].index(type(value))
+            data = encode_fields([(number + 1, self.details[at][number].encode(value))])
+        else:
+            data = value.encode() if field.kind == TEXT else value
+        if data or field.many:
+            put_message_field(buf, field.tag, data, len(data))
+        return 0
 
     cdef object read(self, kv_slice data, int depth, dict stamps):
         """`stamps` are those in the enclosing list so far, by revision. None: there is no list."""
