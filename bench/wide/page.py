@@ -16,7 +16,7 @@ from kvnode.loadgen.output.summary import spread
 
 CAUSES = {
     r"^Short command": "the start of Python",
-    r"snapshot restore": "Python converts each record of the snapshot",
+    r"snapshot restore": "two starts of Python, and a WAL segment that is filled with zeros",
     r"^Command": "the start of Python, and a Python object for each key",
     r"^Client": "a Python object for each key, or asyncio's work for each call",
     r"^HTTP": "HTTP/1.1 and the page run in Python",

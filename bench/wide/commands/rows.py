@@ -22,7 +22,7 @@ from bench.wide.dataset import TREE, Dataset
 from bench.wide.store import PASSWORD, USER, Store, cpu_seconds
 from kvnode import Client
 from tests.support.servers import etcd
-from tests.support.servers.node import Node
+from tests.support.servers.node import CLI, Node
 
 LARGE, SHORT = "Command", "Short command"
 KVNODE = Path(sys.executable).with_name("kvnode")
@@ -157,6 +157,8 @@ def _restore(keys: int, store: Store) -> Cost:
     with TemporaryDirectory(dir=store.cluster.folder) as folder:
         data_dir = Path(folder, "data")
         server = etcd.Etcd(data_dir) if store.is_etcd else Node(data_dir)
+        if not store.is_etcd:
+            server.argv[: len(CLI)] = [str(KVNODE)]  # the tests' launcher starts more slowly
         program = etcd.require("etcdutl") if store.is_etcd else KVNODE
         started = time.perf_counter()
         argv = [program, "snapshot", "restore", snapshot, f"--data-dir={data_dir}"]
