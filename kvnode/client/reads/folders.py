@@ -8,13 +8,18 @@ Invariant: an entry costs at most about one read, however many keys it holds. No
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from itertools import groupby
+from operator import attrgetter
 from typing import NamedTuple
 
 from kvnode.client.messages import prefix_end
 from kvnode.client.reads.readable_keys import KeySpan
 from kvnode.client.results import KeyValue, RangeResult
+
+_KEYS_PER_READ = 200
+"""A read costs about as much as this many keys. Smaller subfolders are read, and not skipped."""
 
 
 class FolderEntry(NamedTuple):
@@ -46,7 +51,8 @@ def _parts(
     responses is the number of keys that were skipped.
     """
     page = read(*span, limit=page_keys, keys_only=True)
-    while entries := list(_join(_entry_of(folder, stored) for stored in page.kvs)):
+    are_small = False
+    while entries := list(_entries_of(folder, page.kvs)):
         yield from entries
         last = entries[-1]
         unread = page.count - len(page.kvs)
@@ -54,16 +60,27 @@ def _parts(
         if not unread or not span.ends_after(start):
             yield last._replace(keys=unread)
             return
-        # Read few keys while most of them belong to subfolders.
-        page = read(start, span.end, limit=min(2 * len(entries), page_keys), keys_only=True)
-        yield last._replace(keys=unread - page.count)
+        # Read few keys while most of them belong to large subfolders.
+        limit = page_keys if are_small else min(2 * len(entries), page_keys)
+        page = read(start, span.end, limit=limit, keys_only=True)
+        skipped = unread - page.count
+        are_small = last.keys + skipped <= _KEYS_PER_READ
+        yield last._replace(keys=skipped)
 
 
-def _entry_of(folder: bytes, stored: KeyValue) -> FolderEntry:
-    slash = stored.key.find(b"/", len(folder))
-    if slash < 0:
-        return FolderEntry(stored.key, stored, keys=1)
-    return FolderEntry(stored.key[: slash + 1], stored=None, keys=1)
+def _entries_of(folder: bytes, kvs: list[KeyValue]) -> Iterator[FolderEntry]:
+    at = 0
+    while at < len(kvs):
+        key = kvs[at].key
+        slash = key.find(b"/", len(folder))
+        if slash < 0:
+            entry = FolderEntry(key, kvs[at], keys=1)
+        else:
+            subfolder = key[: slash + 1]
+            end = bisect_left(kvs, prefix_end(subfolder), at, key=attrgetter("key"))
+            entry = FolderEntry(subfolder, stored=None, keys=end - at)
+        yield entry
+        at += entry.keys
 
 
 def _join(parts: Iterator[FolderEntry]) -> Iterator[FolderEntry]:

@@ -44,7 +44,8 @@ def test_requests_and_keys_read(url: str, many: int, subfolders: int) -> None:
             }
             work.append(client.work)
     few_keys, many_keys = work
-    assert many_keys["requests"] <= min(subfolders + 3, 2 * few_keys["requests"])
+    assert few_keys["requests"] <= min(subfolders, 10) + 3  # small subfolders share a read
+    assert many_keys["requests"] <= subfolders + 3
     assert many_keys["keys"] <= 102 + 2 * subfolders
     assert many_keys["values"] == 0
 
