@@ -1,6 +1,7 @@
 package kvnode
 
 import (
+	"bytes"
 	"context"
 	"net"
 	"slices"
@@ -17,12 +18,13 @@ import (
 
 // A socket is a DEALER on one TCP connection, so it never reconnects by itself.
 type socket struct {
-	tcp     net.Conn
-	dealer  *zmq4.Conn
-	limits  kvnodepb.HelloOk
-	sending sync.Mutex
-	pieces  []byte       // the start of a long message
-	silent  atomic.Int32 // heartbeats since anything arrived
+	tcp      net.Conn
+	dealer   *zmq4.Conn
+	limits   kvnodepb.HelloOk
+	sending  sync.Mutex
+	pieces   [][]byte     // the start of a long message
+	received int          // their bytes
+	silent   atomic.Int32 // heartbeats since anything arrived
 }
 
 // dial connects to host:port, sends HELLO and waits for HELLO_OK until ctx ends.
@@ -74,8 +76,8 @@ func (s *socket) send(m message) error {
 	if len(whole) <= pieceBytes {
 		return s.dealer.SendMsg(zmq4.NewMsg(whole))
 	}
-	for bytes := range slices.Chunk(whole, pieceBytes) {
-		piece := message{opcode: opPiece, count: uint32(len(whole)), payload: bytes}
+	for part := range slices.Chunk(whole, pieceBytes) {
+		piece := message{opcode: opPiece, count: uint32(len(whole)), payload: part}
 		if err := s.dealer.SendMsg(zmq4.NewMsg(piece.encode())); err != nil {
 			return err
 		}
@@ -94,13 +96,18 @@ func (s *socket) receiveWhole() (message, error) {
 			continue
 		}
 		s.silent.Store(0)
-		m, err := decodeMessage(received.Bytes())
+		if len(received.Frames) != 1 {
+			return message{}, errMalformed
+		}
+		m, err := decodeMessage(received.Frames[0])
 		if m.opcode != opPiece {
 			return m, err
 		}
-		if s.pieces = append(s.pieces, m.payload...); len(s.pieces) >= int(m.count) {
-			whole := s.pieces
-			s.pieces = nil
+		// Joining them at the end copies each once, and takes no memory on a peer's word.
+		s.pieces = append(s.pieces, m.payload)
+		if s.received += len(m.payload); s.received >= int(m.count) {
+			whole := bytes.Join(s.pieces, nil)
+			s.pieces, s.received = nil, 0
 			return decodeMessage(whole)
 		}
 	}
