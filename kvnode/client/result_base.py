@@ -84,6 +84,11 @@ class Result(metaclass=_Slots):
         return fields_repr(self, self._types)
 
 
+def encode(result: Result) -> bytes:
+    """Returns a result as etcd's protobuf message, without kvnode's own fields."""
+    return _decoder_of(type(result), {}).encode(result)
+
+
 # --- the decoder's table --------------------------------------------------------------------------
 
 

@@ -6,14 +6,17 @@ which etcd does not have, appear only in JSON.
 
 from __future__ import annotations
 
-import base64
 import json
+import re
 import sys
+from binascii import b2a_base64
+from collections.abc import Callable
+from functools import cache, partial
 from typing import Any
 
-from kvnode.base.wire import protos
 from kvnode.cli.output.stdio import write_line
 from kvnode.client import results
+from kvnode.client.result_base import encode
 
 _ENUM_FIELDS = ("type", "alarm")
 _ENUMS = {
@@ -76,8 +79,6 @@ _OPERATIONS = {
     "TxnResult": "response_txn",
 }
 """The field of a ResponseOp that holds each kind of result."""
-_ETCD_FIELDS_MAX = 15
-"""Protobuf fields with higher numbers are kvnode's extensions."""
 
 
 def show(name: str, response: results.Result, as_hex: bool) -> None:
@@ -104,7 +105,7 @@ def print_json(value: Any) -> None:
 def plain(value: Any, as_hex: bool = False) -> Any:
     """Converts a result to the built-in types that `json` can write."""
     if isinstance(value, bytes):
-        return base64.b64encode(value).decode()
+        return _base64(value)
     if isinstance(value, list):
         return [plain(item, as_hex) for item in value]
     if not isinstance(value, results.Result):
@@ -124,43 +125,43 @@ def _fixed_fields(value: results.Result, names: dict[str, str]) -> dict[str, Any
 
 
 def _nonzero_fields(value: results.Result, as_hex: bool) -> dict[str, Any]:
-    kind = type(value).__name__
     out = {}
-    for name in value._types:
+    for name, key, convert in _json_fields(type(value), as_hex):
         field = getattr(value, name)
-        if as_hex and name in ("id", "cluster_id", "member_id"):
-            field = f"{field:x}"
-        elif name == "responses":
-            field = [{"Response": {_OPERATIONS[type(op).__name__]: plain(op)}} for op in field]
-        else:
-            field = _ENUMS[field] if name in _ENUM_FIELDS else plain(field, as_hex)
+        if convert and field is not None:
+            field = convert(field)
         if field or (field == {} and name != "header"):
-            out[_NAMES.get(kind, {}).get(name, name)] = field
+            out[key] = field
     return out
 
 
-# --- protobuf -------------------------------------------------------------------------------------
+@cache
+def _json_fields(
+    kind: type[results.Result], as_hex: bool
+) -> list[tuple[str, str, Callable[[Any], Any] | None]]:
+    """Returns each attribute's name, its name in JSON, and its conversion if it needs one."""
+
+    def conversion(name: str, annotation: str) -> Callable[[Any], Any] | None:
+        if as_hex and name in ("id", "cluster_id", "member_id"):
+            return "{:x}".format
+        if name == "responses":
+            return lambda ops: [
+                {"Response": {_OPERATIONS[type(op).__name__]: plain(op)}} for op in ops
+            ]
+        if name in _ENUM_FIELDS:
+            return _ENUMS.__getitem__
+        if annotation in ("int", "Unsigned", "bool", "str"):
+            return None
+        return _base64 if annotation == "bytes" else partial(plain, as_hex=as_hex)
+
+    names = _NAMES.get(kind.__name__, {})
+    return [
+        (name, names.get(name, name), conversion(name, text)) for name, text in kind._types.items()
+    ]
 
 
-def encode(response: results.Result) -> bytes:
-    """Encodes a response as etcd's protobuf message."""
-    message_type = response._message_type
-    values = {
-        name: _encode_field(name, getattr(response, name))
-        for name, number in message_type.numbers.items()
-        if number <= _ETCD_FIELDS_MAX
-    }
-    return message_type.encode(**values)
-
-
-def _encode_field(name: str, value: Any) -> Any:
-    if isinstance(value, list):
-        return [_encode_field(name, item) for item in value]
-    if name == "responses":
-        return protos.ResponseOp.encode(**{_OPERATIONS[type(value).__name__]: [encode(value)]})
-    if isinstance(value, results.Result):
-        return encode(value)
-    return _ENUMS[value] if name in _ENUM_FIELDS else value
+def _base64(data: bytes) -> str:
+    return b2a_base64(data, newline=False).decode()
 
 
 # --- fields ---------------------------------------------------------------------------------------
@@ -285,15 +286,17 @@ _ESCAPES = {
     "\\": r"\\",
     '"': r"\"",
 }
+_MAY_NEED_ESCAPE = re.compile(r'[^ -~]|["\\]')
 
 
 def quote(data: bytes | str) -> str:
     """Returns `data` as a Go string literal."""
     text = data.decode("utf-8", "surrogateescape") if isinstance(data, bytes) else data
-    return f'"{"".join(map(_escape, text))}"'
+    return f'"{_MAY_NEED_ESCAPE.sub(_escape, text)}"'
 
 
-def _escape(char: str) -> str:
+def _escape(match: re.Match[str]) -> str:
+    char = match[0]
     code = ord(char)
     if char in _ESCAPES:
         return _ESCAPES[char]

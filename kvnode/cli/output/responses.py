@@ -66,4 +66,6 @@ class Output:
 
     def line(self, data: bytes) -> bytes:
         """Returns a key or a value as it is, or as --hex spells it."""
-        return b"".join(b"\\x%02x" % byte for byte in data) if self.hex else data
+        if not (self.hex and data):
+            return data
+        return b"\\x" + data.hex(" ").encode().replace(b" ", b"\\x")

@@ -173,8 +173,10 @@ class Display(ProgressBar):
         while block:
             names = [printable(stored.key) for stored in block]
             width = min(max(map(len, names)), _ALIGNED_WIDTH_MAX)
+            stamps = {stored.mod_revision: stored.stamp for stored in block}
+            headings = {revision: _heading(revision, stamp) for revision, stamp in stamps.items()}
             for name, stored in zip(names, block, strict=True):
-                write_line(f"{name:{width}}  {_heading(stored.mod_revision, stored.stamp)}")
+                write_line(f"{name:{width}}  {headings[stored.mod_revision]}")
             block = [*islice(keys, _ALIGNED_KEYS)]
 
     def exported(self, exported: Exported) -> None:

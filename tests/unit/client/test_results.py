@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 from typing import Any
 
@@ -11,6 +12,7 @@ from google.protobuf.message import Message
 from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import REQUESTS, Kind
 from kvnode.base.errors import DecodeError
+from kvnode.client.result_base import encode
 from kvnode.client.results import RESULTS, RangePart, RangeResult, Result, TxnResult
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
 from tests.support.faults.random_protobuf import corrupt_bytes, fill
@@ -76,7 +78,33 @@ def test_fields(result: type[Result], message: type[Message]) -> None:
         if result is RangeResult:  # keys of one revision would share their stamp
             for revision, kv in enumerate(original.kvs):
                 kv.mod_revision = revision
-        expect(result.decode(original.SerializeToString()), original)
+        decoded = result.decode(original.SerializeToString())
+        expect(decoded, original)
+        assert etcd_fields(message.FromString(encode(decoded))) == etcd_fields(original)
+
+
+def etcd_fields(message: Any) -> Any:
+    """Returns the values that are not empty, without those of kvnode's extensions."""
+    if not isinstance(message, Message):
+        return message
+    values = {
+        field.name: [*map(etcd_fields, value)] if field.is_repeated else etcd_fields(value)
+        for field, value in message.ListFields()
+        if field.number <= 15
+    }
+    return {name: value for name, value in values.items() if value}
+
+
+@pytest.mark.parametrize("is_enabled", [True, False])
+def test_decoding_leaves_the_collector_as_it_was(is_enabled: bool) -> None:
+    (gc.enable if is_enabled else gc.disable)()
+    try:
+        RangeResult.decode(b"")
+        with pytest.raises(DecodeError):
+            RangeResult.decode(b"\x12\x05")
+        assert gc.isenabled() == is_enabled
+    finally:
+        gc.enable()
 
 
 def drop_unset(answer: Any) -> None:
