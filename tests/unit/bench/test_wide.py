@@ -11,6 +11,7 @@ from bench.wide.server import rows
 from bench.wide.server.connection import rpc_named
 from kvnode.api.http.application import Application
 from kvnode.api.rpc_table import RPCS
+from tests.support.config import load
 
 DATA = Dataset(seed=0, keys=1000)
 
@@ -21,7 +22,7 @@ def test_every_rpc_has_a_row() -> None:
 
 
 def test_every_page_has_a_row() -> None:
-    site = Mock(config=Mock(enable_grpc_gateway=False))
+    site = Mock(config=load("--enable-grpc-gateway=false").config)
     assert set(rows.PAGES | rows.SINGLE_CHECKS) == set(Application(site).pages)
 
 
