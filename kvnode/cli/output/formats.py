@@ -12,6 +12,7 @@ import sys
 from binascii import b2a_base64
 from collections.abc import Callable
 from functools import cache, partial
+from operator import attrgetter
 from typing import Any
 
 from kvnode.cli.output.stdio import write_line
@@ -96,7 +97,7 @@ def show(name: str, response: results.Result, as_hex: bool) -> None:
 
 def print_json(value: Any) -> None:
     """Prints one line of JSON. Like Go, it escapes the characters that are special in HTML."""
-    text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+    text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, check_circular=False)
     for char in "<>&\u2028\u2029":
         text = text.replace(char, f"\\u{ord(char):04x}")
     write_line(text)
@@ -107,12 +108,14 @@ def plain(value: Any, as_hex: bool = False) -> Any:
     if isinstance(value, bytes):
         return _base64(value)
     if isinstance(value, list):
+        if value and type(value[0]) is results.KeyValue:
+            return _nonzero_fields(value, as_hex)
         return [plain(item, as_hex) for item in value]
     if not isinstance(value, results.Result):
         return value
     if names := _FIXED_NAMES.get(type(value).__name__):
         return _fixed_fields(value, names)
-    return _nonzero_fields(value, as_hex)
+    return _nonzero_fields([value], as_hex)[0]
 
 
 def _fixed_fields(value: results.Result, names: dict[str, str]) -> dict[str, Any]:
@@ -124,14 +127,16 @@ def _fixed_fields(value: results.Result, names: dict[str, str]) -> dict[str, Any
     return out
 
 
-def _nonzero_fields(value: results.Result, as_hex: bool) -> dict[str, Any]:
-    out = {}
-    for name, key, convert in _json_fields(type(value), as_hex):
-        field = getattr(value, name)
-        if convert and field is not None:
-            field = convert(field)
-        if field or (field == {} and name != "header"):
-            out[key] = field
+def _nonzero_fields(items: list[Any], as_hex: bool) -> list[dict[str, Any]]:
+    """Converts results of one class. It goes field by field, which is faster for a long list."""
+    out: list[dict[str, Any]] = [{} for _ in items]
+    kind: type = type(items[0])
+    for name, key, convert in _json_fields(kind, as_hex):
+        for converted, field in zip(out, map(attrgetter(name), items), strict=True):
+            if convert and field is not None:
+                field = convert(field)
+            if field or (field == {} and name != "header"):
+                converted[key] = field
     return out
 
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import gc
+import itertools
 import random
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -75,12 +77,20 @@ def test_fields(result: type[Result], message: type[Message]) -> None:
         fill(rng, original)
         if result is TxnResult:
             drop_unset(original)
-        if result is RangeResult:  # keys of one revision would share their stamp
-            for revision, kv in enumerate(original.kvs):
-                kv.mod_revision = revision
+        separate_revisions(original, itertools.count())
         decoded = result.decode(original.SerializeToString())
         expect(decoded, original)
         assert etcd_fields(message.FromString(encode(decoded))) == etcd_fields(original)
+
+
+def separate_revisions(message: Message, revisions: Iterator[int]) -> None:
+    """Keys of one revision would share their stamp."""
+    if message.DESCRIPTOR.name == "KeyValue":
+        message.mod_revision = next(revisions)
+    for field, value in message.ListFields():
+        if field.message_type:
+            for inner in value if field.is_repeated else [value]:
+                separate_revisions(inner, revisions)
 
 
 def etcd_fields(message: Any) -> Any:
