@@ -76,7 +76,9 @@ def comparisons(data: Dataset, seconds: float) -> Iterator[Comparison]:
 
     for path, text in (PAGES | SINGLE_CHECKS).items():
         clients = ONE_AND_MANY if path in PAGES else ONE
-        yield from rows("HTTP", Json, Operation(path, (), partial(_page, path, text), clients))
+        auth = False if path == "/members" else None  # it takes no token
+        page = Operation(path, (), partial(_page, path, text), clients, auth=auth)
+        yield from rows("HTTP", Json, page)
     for operation in operations(data):
         rpcs = [rpc_named(rpc) for rpc in operation.rpcs]
         for name, interface in INTERFACES.items():
