@@ -22,8 +22,9 @@ CAUSES = {
     r"^HTTP": "HTTP/1.1 and the page run in Python",
     r"lock|campaign|proclaim|leader of": "the service runs in Python, and makes local calls",
     r"keep-alive|TTL|of leases|transfer to": "the gateway asks the consensus process",
+    r": hash, ": "Hash reads each record",
     r"defragmentation": "a new process copies the database, while clients are served",
-    r"(put|swap|delete|revoke|purge|watch|learner|a role|a user|stays o\w+), 1 client": (
+    r"(put|txn|swap|delete|revoke|purge|a watch|compaction|learner|a role|a user|stays o\w+), 1 client": (
         "a single write passes through three processes"
     ),
     r"status|alarms|members|downgrade": "the handler runs in Python",
