@@ -24,7 +24,7 @@ CAUSES = {
     r"keep-alive|TTL|of leases|transfer to": "the gateway asks the consensus process",
     r": hash, ": "Hash reads each record",
     r"defragmentation": "a new process copies the database, while clients are served",
-    r"(put|txn|swap|delete|revoke|purge|a watch|compaction|learner|a role|a user|stays o\w+), 1 client": (
+    r"(put|txn|swap|delete|revoke|purge|a watch|compaction|learner|a role|a user| on| off), 1 ": (
         "a single write passes through three processes"
     ),
     r"status|alarms|members|downgrade": "the handler runs in Python",
