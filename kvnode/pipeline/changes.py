@@ -32,6 +32,10 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The revision that wrote `previous`, or 0."""
     lease: int = 0
     """The lease to attach the key to. Only a revert restores a lease."""
+    metadata: bytes = b""
+    """The key's new metadata, in which an import records the value's type."""
+    previous_metadata: bytes = b""
+    """The metadata of `previous`. A change may concern only the metadata."""
 
     @property
     def action(self) -> Action:
@@ -116,6 +120,8 @@ def changes_between(
             key,
             value=after[key].value if key in after else None,
             previous=before[key].value if key in before else None,
+            metadata=after[key].metadata if key in after else b"",
+            previous_metadata=before[key].metadata if key in before else b"",
         )
         for key in keys
     ]

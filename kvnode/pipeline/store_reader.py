@@ -177,6 +177,7 @@ class StoreReader(Generic[_Store]):
                 keys_only=self._keys_only,
                 serializable=self._serializable,
                 stamps=self._stamps,
+                metadata=True,
             )
         except RequestError as error:
             if error.code == Code.COMPACTED:

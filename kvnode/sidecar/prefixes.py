@@ -32,7 +32,7 @@ def _read_newest(client: Client, prefixes: Sequence[bytes]) -> Contents:
 
     def read(start: bytes, end: bytes, limit: int) -> RangeResult:
         nonlocal revision
-        page = client.range(start, end, limit=limit, revision=revision)
+        page = client.range(start, end, limit=limit, revision=revision, metadata=True)
         revision = revision or page.revision
         return page
 

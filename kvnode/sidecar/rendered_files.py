@@ -244,7 +244,7 @@ def _read(location: Location) -> bytes | None:
 def _with_paths(command: str, paths: list[Path]) -> str:
     def quoted_path(placeholder: re.Match[str]) -> str:
         number = int(placeholder[1] or 1)  # {file} is {file1}
-        return shlex.quote(str(paths[number - 1]))
+        return shlex.quote(str(paths[number - 1].absolute()))
 
     return PLACEHOLDER.sub(quoted_path, command)
 

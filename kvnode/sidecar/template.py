@@ -10,16 +10,16 @@ import logging
 import os
 import re
 import socket
-from bisect import bisect_left
-from collections.abc import Callable, Iterable
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Collection, Iterable
 from functools import cached_property, partial
-from itertools import takewhile
+from inspect import isbuiltin
 from traceback import extract_tb
 from typing import Any
 
 from kvnode.base.errors import CallerError
 from kvnode.base.extras import need
-from kvnode.client.recipes.nested_data import decode_exact, looks_exact
+from kvnode.client.recipes.nested_data import as_text, looks_exact
 from kvnode.client.results import KeyValue
 from kvnode.sidecar.conversions import CONVERSIONS, REQUIRED, UnfitValueError
 
@@ -29,8 +29,9 @@ need("render", "jinja2", "`kvnode render`")
 from jinja2 import StrictUndefined, TemplateNotFound, TemplateSyntaxError
 from jinja2.sandbox import SandboxedEnvironment
 
+from kvnode.sidecar.printing import PRINTING, printed
 from kvnode.sidecar.template_files import TemplateFiles
-from kvnode.sidecar.type_checks import CHECKS, guard_builtins
+from kvnode.sidecar.type_checks import CHECKS, METHOD, guard_builtins
 
 _CAUSES: dict[type, str] = {
     TemplateNotFound: "template not found: ",
@@ -38,6 +39,7 @@ _CAUSES: dict[type, str] = {
 }
 _LITERAL = re.compile(r"""(?<!\w)(?:b?(['"])(?P<text>(?:\\.|.)*?)(?:\1|$)|\d[\w.]*)""", re.DOTALL)
 """A number or a quoted text in a message. Python may have cut off the closing quote."""
+_NUMBER = re.compile(rb"(?<![^/])[0-9]+(?![^/])")  # a whole name between slashes
 _TYPE_NAME = re.compile(r"None|[\w.]+ object")
 
 
@@ -49,6 +51,11 @@ def _bytes(text: str) -> bytes:
     return text.encode(errors="surrogateescape")
 
 
+def _with_padded_numbers(key: bytes) -> bytes:
+    """Returns a sort key by which hosts/2 comes before hosts/10, as in their list."""
+    return _NUMBER.sub(lambda number: number[0].zfill(20), key)
+
+
 def _env(name: str, default: object = REQUIRED) -> object:
     value = os.environ.get(str(name), default)
     if value is REQUIRED:
@@ -56,15 +63,14 @@ def _env(name: str, default: object = REQUIRED) -> object:
     return value
 
 
-def _exact_values(prefix: bytes, kvs: Iterable[KeyValue]) -> dict[bytes, bytes]:
+def _values(prefix: bytes, kvs: Iterable[KeyValue], exact: bool) -> dict[bytes, bytes]:
     """Errors: CallerError if two keys get the same name, as a/b and a~1b do."""
     values = {}
     for kv in kvs:
-        key, value = decode_exact(prefix, kv.key, kv.value)
+        key, value = as_text(prefix, kv, exact)
         if key in values:
             raise CallerError(
-                f"two keys are named {_text(key)!r} without their escapes; "
-                "delete one, or use `| fromjson` instead of --exact"
+                f"two keys are named {_text(key)!r} without their escapes; delete one"
             )
         values[key] = value
     return values
@@ -92,11 +98,14 @@ class _TrackingEnvironment(SandboxedEnvironment):
     intercepted_binops = frozenset("+")
 
     def __init__(self, files: TemplateFiles) -> None:
-        super().__init__(loader=files, undefined=StrictUndefined, keep_trailing_newline=True)
+        super().__init__(
+            loader=files, undefined=StrictUndefined, keep_trailing_newline=True, finalize=printed
+        )
         self.globals.update(env=_env, hostname=socket.gethostname)
-        self.filters.update(CONVERSIONS | CHECKS)
+        self.filters.update(CONVERSIONS | CHECKS | PRINTING)
         for name in (*CONVERSIONS, *CHECKS, "trim", "lower", "upper"):
             self.filters[name] = partial(self._convert, self.filters[name])
+        self.filters[METHOD] = self.method
         guard_builtins(self)
         self.forget()
 
@@ -118,10 +127,19 @@ class _TrackingEnvironment(SandboxedEnvironment):
         self.last_key = folder
 
     def getattr(self, obj: Any, attribute: str) -> Any:
-        return self._convert(super().getattr, obj, attribute)
+        """Outside a call, job.update is a field, and never the method of a dict."""
+        return self.getitem(obj, attribute)
 
     def getitem(self, obj: Any, argument: Any) -> Any:
-        return self._convert(super().getitem, obj, argument)
+        return self._convert(self._field, obj, argument)
+
+    def method(self, obj: Any, name: str) -> Any:
+        """Returns what `obj.name(...)` calls."""
+        return self._convert(super().getattr, obj, name)
+
+    def _field(self, obj: Any, name: Any) -> Any:
+        found = super().getitem(obj, name)
+        return self.undefined(obj=obj, name=name) if isbuiltin(found) else found
 
     def _convert(self, function: Callable[..., Any], value: Any, *args: Any, **more: Any) -> Any:
         if id(value) not in self._origins:
@@ -160,12 +178,10 @@ class _KeyFunctions:
         start = self._whole(folder)
         if start and not start.endswith(b"/"):
             start += b"/"
-        later = self._sorted[bisect_left(self._sorted, start) :]
-        values = {
-            _text(key[len(start) :]): self._value(key)
-            for key in takewhile(lambda key: key.startswith(start), later)
-            if key != start
-        }
+        first = bisect_right(self._sorted, start)
+        end = bisect_left(self._sorted, True, first, key=lambda key: not key.startswith(start))
+        below = sorted(self._sorted[first:end], key=_with_padded_numbers)
+        values = {_text(key[len(start) :]): self._value(key) for key in below}
         if not values:
             self.empty_folders.add(start)
         self._jinja.note_folder(start)
@@ -173,11 +189,8 @@ class _KeyFunctions:
 
     def folders(self, folder: str = "") -> list[str]:
         """Returns the names of the folders directly below a folder, in order."""
-        return sorted({name.partition("/")[0] for name in self.keys(folder) if "/" in name})
-
-    def looks_exact(self) -> bool:
-        """Returns whether the keys seem to come from an exact import."""
-        return looks_exact(self._values.items())
+        names = {name.partition("/")[0] for name in self.keys(folder) if "/" in name}
+        return sorted(names, key=lambda name: _with_padded_numbers(_bytes(name)))
 
     def _value(self, key: bytes) -> Any:
         return self._jinja.note(key, _text(self._values[key]))
@@ -214,20 +227,19 @@ class Template:
         except Exception as error:
             raise self._explain(error, str(error)) from None
 
-    def render(self, prefix: bytes, kvs: Iterable[KeyValue]) -> bytes:
+    def render(self, prefix: bytes, kvs: Collection[KeyValue]) -> bytes:
         """Returns the file's contents. Errors: CallerError, which names the line and the key."""
-        values = _exact_values(prefix, kvs) if self.exact else {kv.key: kv.value for kv in kvs}
-        keys = _KeyFunctions(prefix, values, self._jinja)
+        keys = _KeyFunctions(prefix, _values(prefix, kvs, self.exact), self._jinja)
         try:
             text = self._template.render(key=keys.key, keys=keys.keys, folders=keys.folders)
-            self._warn(prefix, keys)
+            self._warn(prefix, keys, kvs)
             return _bytes(text)
         except Exception as error:  # a template can raise anything, such as ZeroDivisionError
             raise self._explain(error, self._without_values(error)) from None
         finally:
             self._jinja.forget()
 
-    def _warn(self, prefix: bytes, keys: _KeyFunctions) -> None:
+    def _warn(self, prefix: bytes, keys: _KeyFunctions, kvs: Iterable[KeyValue]) -> None:
         """Logs likely mistakes, unless the last rendering has done so."""
         warnings = [
             f"key({_text(key)!r}) gives its default; leave the prefix out of the name"
@@ -241,7 +253,7 @@ class Template:
             for folder in sorted(keys.empty_folders - {prefix})
             if self._files.mentions(_text(folder.removeprefix(prefix)[:-1]))
         ]
-        if not self.exact and not self._files.mentions("fromjson") and keys.looks_exact():
+        if not self.exact and not self._files.mentions("fromjson") and looks_exact(kvs):
             warnings.append(
                 "values are JSON, so texts keep their quotes; after an exact import, add --exact"
             )

@@ -67,6 +67,8 @@ class TemplateFiles(BaseLoader):
             raise data.with_traceback(None)
         source = data.decode()
         self._sources.add(source)
+        # Jinja2 gives every line this ending, so take that of the first.
+        jinja.newline_sequence = "\r\n" if source.partition("\n")[0].endswith("\r") else "\n"
         return jinja.parse(source, name, str(path))
 
     def _path(self, name: str) -> Path:

@@ -30,6 +30,8 @@ _ORDERED = "tested for order"
 _COMPUTED = "used as a number"
 _ITERATED = "used as a list"
 _INDEXED = "used as a list or as text"
+METHOD = "called as a method"
+"""The environment must have this filter. `a.b(c)` calls what it returns for a and "b"."""
 
 _ARGUMENTS_BEFORE_TEST = {"select": 0, "reject": 0, "selectattr": 1, "rejectattr": 1}
 _LIST_FILTERS = {*_ARGUMENTS_BEFORE_TEST, "groupby", "join", "map", "max", "min", "sort", "unique"}
@@ -122,15 +124,26 @@ CHECKS: dict[str, Callable[..., object]] = {
 
 
 def add_checks(template: nodes.Template) -> None:
-    """Changes a parsed template, so that it calls CHECKS."""
+    """Changes a parsed template, so that it calls CHECKS and METHOD, and spells what it joins."""
     for node in list(template.find_all(nodes.Node)):
         for field, check in _checks_by_field(node).items():
             inner = getattr(node, field)
             is_literal = isinstance(inner, nodes.Const) and check != _TESTED  # as in "0" * 8
             if inner is not None and not is_literal:
-                outer = nodes.Filter(inner, check, [], [], None, None, lineno=inner.lineno)
-                setattr(node, field, outer)
+                setattr(node, field, _filtered(inner, check))
+        match node:
+            case nodes.Call(node=nodes.Getattr() as dot):
+                node.node = _filtered(dot.node, METHOD, dot.attr)
+            case nodes.Concat():
+                node.nodes = [_filtered(part, "string") for part in node.nodes]
+            case nodes.Filter(name="join", node=nodes.Expr() as items, args=[] | [_], kwargs=[]):
+                node.node = _filtered(items, "map", "string")
     _ComparisonsToTests().visit(template)
+
+
+def _filtered(node: nodes.Expr, name: str, *arguments: str) -> nodes.Filter:
+    constants = [nodes.Const(argument, lineno=node.lineno) for argument in arguments]
+    return nodes.Filter(node, name, constants, [], None, None, lineno=node.lineno)
 
 
 def _checks_by_field(node: nodes.Node) -> dict[str, str]:

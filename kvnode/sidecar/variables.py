@@ -15,7 +15,7 @@ from string import punctuation
 
 from kvnode.base.errors import CallerError
 from kvnode.base.text.long_lists import first_lines
-from kvnode.client.recipes.nested_data import decode_exact
+from kvnode.client.recipes.nested_data import Entry, as_text
 
 PROTECTED = """
     PATH CDPATH HOME SHELL IFS ENV BASH* SHELLOPTS PS[0-4] PROMPT_COMMAND ZDOTDIR TMPDIR FPATH
@@ -86,10 +86,10 @@ def as_variables(
         name = variable_name(key.removeprefix(prefix), keep_names)
         shown = name.decode("latin-1")
         # Programs also obey other spellings, such as http_proxy and npm_config_script-shell.
-        standard = variable_name(name).decode("latin-1")
-        if not re.fullmatch(r"[A-Z_]\w*", standard, re.ASCII):
+        standard = variable_name(name).decode("latin-1") if keep_names else shown
+        if not (standard.isascii() and standard.isidentifier()):
             faults.append(f"{_show(key)}: a name must be ASCII, and must not start with a digit")
-        elif not re.fullmatch(rb"[\w.:-]+", name):
+        elif keep_names and not re.fullmatch(rb"[\w.:-]+", name):
             faults.append(f"{_show(key)}: a kept name may have only letters, digits and _ . : -")
         elif name in keys:
             faults.append(f"{_show(keys[name])} and {_show(key)} would both set {shown}")
@@ -106,7 +106,7 @@ def as_variables(
 
 def layered_variables(
     prefixes: Iterable[bytes],
-    pairs: Collection[tuple[bytes, bytes]],
+    entries: Collection[Entry],
     allow: Collection[str],
     keep_names: bool = False,
     exact: bool = False,
@@ -119,14 +119,12 @@ def layered_variables(
     For example, /shared/ has hosts/0 and hosts/1, and the later /shop/ has only hosts/0. The result
     has the HOSTS_0 of /shop/, and no HOSTS_1.
 
-    exact: remove the escapes and the quotes of an exact import.
+    exact: remove the escapes and the quotes of an exact import, also from keys without metadata.
     """
     variables: dict[bytes, bytes] = {}
     setting_of: dict[bytes, bytes] = {}
     for prefix in prefixes:
-        own = [(key, value) for key, value in pairs if key.startswith(prefix)]
-        if exact:
-            own = [decode_exact(prefix, key, value) for key, value in own]
+        own = [as_text(prefix, entry, exact) for entry in entries if entry.key.startswith(prefix)]
         layer = as_variables(prefix, own, allow, keep_names)
         list_of = _lists_by_variable((key.removeprefix(prefix) for key, _ in own), keep_names)
         settings = {name: list_of.get(name, name) for name in layer}

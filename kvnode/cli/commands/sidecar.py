@@ -302,17 +302,13 @@ def _environment(args: Args, prefixes: list[bytes], contents: Contents) -> dict[
     """Returns all variables of the program. Errors: CallerError if the keys are not usable."""
     if not args.allow_empty:
         require_keys(prefixes, contents)
-    pairs = sorted((kv.key, kv.value) for kv in contents.kvs)
-    from_keys = layered_variables(
-        prefixes, pairs, args.allow.split(","), args.keep_names, args.exact
-    )
+    kvs = sorted(contents.kvs, key=lambda kv: kv.key)
+    from_keys = layered_variables(prefixes, kvs, args.allow.split(","), args.keep_names, args.exact)
     variables = _inherited_variables() | from_keys
     check_size(args.positional, variables)
     if not args.keep_names:
-        report_warnings(name_change_warnings(prefixes, (key for key, _ in pairs)))
-    layers = (
-        [(key, value) for key, value in pairs if key.startswith(prefix)] for prefix in prefixes
-    )
+        report_warnings(name_change_warnings(prefixes, (kv.key for kv in kvs)))
+    layers = ([kv for kv in kvs if kv.key.startswith(prefix)] for prefix in prefixes)
     if not args.exact and any(map(looks_exact, layers)):
         report(
             "Warning: values are JSON, so texts keep their quotes",

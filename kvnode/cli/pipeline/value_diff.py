@@ -37,6 +37,8 @@ def value_lines(change: Change, shown: ShownKeys) -> Iterator[Line]:
     if change.key not in shown:
         yield " ", "(masked)"
         return
+    if change.action == "changed" and change.metadata != change.previous_metadata:
+        yield " ", "(its type, or its place in the document, changes)"
     if (
         change.previous
         and change.value

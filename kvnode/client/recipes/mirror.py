@@ -22,6 +22,7 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from typing import Any, Self, TypeVar, overload
 from weakref import WeakSet
 
@@ -36,14 +37,7 @@ from kvnode.client.misuse import require_prefix
 from kvnode.client.reads.watch import AsyncWatch, WatchStream, event_timeout
 from kvnode.client.recipes.bytes_dict import BytesDict
 from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
-from kvnode.client.recipes.nested_data import (
-    LIST_FORMS,
-    exact_fault,
-    looks_exact,
-    nest,
-    text_fault,
-    tree_faults,
-)
+from kvnode.client.recipes.nested_data import LIST_FORMS, NestingError, looks_exact, nest
 from kvnode.client.results import Event, Header, KeyValue
 
 PAGE_KEYS = 1000
@@ -150,14 +144,15 @@ class MirrorView(Mapping[Data, bytes]):
         """Returns the keys of one revision as nested data, as `kvnode export --format yaml` does.
 
         Below /shop/, the key /shop/db/port with the value 5432 gives {"db": {"port": 5432}}.
-        Plain numbers and imported lists are converted to Python types. So are true, false and null,
-        also in the spellings of YAML 1.2, such as False and ~. All other values are str. Unlike an
-        export, it includes the keys that have a lease. It emits a UserWarning if there are no keys,
-        or if `exact` seems to be missing.
+        A value has the type that it had in its imported file, by the rules of YAML 1.2. For any
+        other key, plain numbers, lists in JSON, true, false and null are converted, the last three
+        also in spellings such as False and ~. All other values are str. Unlike an export, it
+        includes the keys that have a lease. It emits a UserWarning if there are no keys, or if
+        `exact` seems to be missing.
 
         lists: how the import stored lists: "json", "numbered" or "padded".
-        exact: the keys come from `kvnode import --exact`, so all names and types return unchanged.
-            A value that is not JSON is returned as a str.
+        exact: the keys come from `kvnode import --exact`. A value that is not JSON becomes a str.
+        Both are needed only if the store keeps no metadata, as etcd doesn't.
 
         Errors: ValueError if a key is also a folder, if a key or its value is not UTF-8, or if all
         keys are outside the prefix's folder, as app.port is for the prefix "app.".
@@ -166,20 +161,22 @@ class MirrorView(Mapping[Data, bytes]):
         if lists not in LIST_FORMS:
             raise ValueError(f"lists must be one of {', '.join(LIST_FORMS)}, not {lists!r}")
         folder = as_folder(self._source()._prefix)
-        items = self.items()
-        pairs = sorted((key, value) for key, value in items if key.startswith(folder))
-        if items and not pairs:
+        kvs = [*filter(None, self._loaded()._kvs.copy().values())]
+        inside = sorted((kv for kv in kvs if kv.key.startswith(folder)), key=attrgetter("key"))
+        if kvs and not inside:
             raise ValueError(f"none of the mirror's keys is in {folder!r}: only / starts a level")
-        if faults := tree_faults(pairs, folder, exact_fault if exact else text_fault):
-            raise ValueError("\n".join(["these keys can't be nested", *faults]))
-        if not pairs:
+        try:
+            tree = nest(inside, folder, lists, exact)
+        except NestingError as error:
+            raise ValueError("\n".join(["these keys can't be nested", *error.args])) from None
+        if not inside:
             warnings.warn(f"there are no keys under {folder!r}", stacklevel=3)  # past `public`
-        elif not exact and looks_exact(pairs):
+        elif not exact and looks_exact(inside):
             warnings.warn(
                 "values are JSON, and quotes stay; after an exact import, pass exact=True",
                 stacklevel=3,
             )
-        return nest(pairs, folder, lists, exact)
+        return tree
 
     def keys(self) -> KeysView[bytes]:
         """Returns all keys as of one revision. Errors: none."""
@@ -308,7 +305,7 @@ class AsyncMirror(MirrorView, AsyncResource):
             try:
                 loaded = loaded or await self._load()
                 self._watch = AsyncWatch(
-                    self._watches, self._key, self._range_end, self._revision + 1
+                    self._watches, self._key, self._range_end, self._revision + 1, metadata=True
                 )
                 self._watch._record_header(loaded)
                 async with self._watch:
@@ -338,7 +335,9 @@ class AsyncMirror(MirrorView, AsyncResource):
         revision = 0  # the first page fixes it
         headers: list[Header] = []
         while True:
-            body = range_request(key, self._range_end, limit=PAGE_KEYS, revision=revision)
+            body = range_request(
+                key, self._range_end, limit=PAGE_KEYS, revision=revision, metadata=True
+            )
             page = await self._link.request(Kind.RANGE, body, timeout)
             stored.update((kv.key, kv) for kv in page.kvs)
             headers.append(page.header)

@@ -5,7 +5,8 @@ saved contents, so that a program can start with stale settings instead of none.
 
     line 1    "kvnode cache 1", where 1 is the format
     line 2    the CRC-32 of everything after this line, in hexadecimal
-    line 3    JSON: prefix, endpoints, revision, and time in seconds since 1970
+    line 3    JSON: prefix, endpoints, revision, time in seconds since 1970, and optionally
+              the metadata of the keys that have some, in hexadecimal, by their position
     the rest  for each key a _RECORD, then the key, then the value
 
 Invariants:
@@ -83,6 +84,9 @@ class MirrorCache:
             "endpoints": self._endpoints,
             "revision": contents.revision,
             "time": contents.time,
+            "metadata": {
+                at: kv.metadata.hex() for at, kv in enumerate(contents.kvs) if kv.metadata
+            },
         }
         body = b"".join([json.dumps(head).encode(), b"\n", *map(_encode_record, contents.kvs)])
         data = b"%s%d\n%08x\n%s" % (_MAGIC, FORMAT, zlib.crc32(body), body)
@@ -124,7 +128,8 @@ class MirrorCache:
             raise self._unusable(f"it holds the prefix {head['prefix']!r}")
         if not set(head["endpoints"]) & set(self._endpoints):
             raise self._unusable(f"it may be from another cluster: {', '.join(head['endpoints'])}")
-        kvs = []
+        kvs: list[KeyValue] = []
+        metadata = head.get("metadata", {})
         at = 0
         while at < len(records):
             key_size, size, created, modified, version, lease = _RECORD.unpack_from(records, at)
@@ -140,6 +145,7 @@ class MirrorCache:
                     mod_revision=modified,
                     lease=lease,
                     stamp=None,
+                    metadata=bytes.fromhex(metadata.get(str(len(kvs)), "")),
                 )
             )
         return Contents(kvs, head["revision"], head["time"])

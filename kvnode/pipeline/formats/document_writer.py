@@ -7,53 +7,55 @@ type.
 
 from __future__ import annotations
 
-import re
+from collections.abc import Iterable
 
 import msgspec
 import yaml
 from msgspec import Raw
 
-from kvnode.client.recipes.nested_data import Pairs, nest
+from kvnode.client.recipes.nested_data import Entry, nest
 from kvnode.pipeline.formats.tree import STRING, kind_of
 from kvnode.pipeline.formats.yaml_files import ODD_SPACE_AS_SYNTAX
 
-_TYPED_IN_GO = re.compile(r"[yYnN]|[-+]?(0[xXoObB]\w+|[0-9_]*(\.[0-9_]*)?([eE][-+]?[0-9_]+)?)")
+
+class _Unquoted(str):
+    """A name or a value that gets no quotes, so each parser reads it as it read the source."""
 
 
-class _ExactNumber(str):
+class _Number(str):
     """The JSON of a number that must be a number for every parser."""
 
 
 class _Dumper(yaml.CSafeDumper):
     def represent_text(self, text: str) -> yaml.Node:
-        """PyYAML would leave 1e3, 089 and n without quotes, but other parsers give them types."""
-        is_typed = _TYPED_IN_GO.fullmatch(text) or kind_of(text) is not STRING
+        """PyYAML would leave 1e3, n and :a without quotes, but other parsers give them types."""
+        is_typed = kind_of(text) is not STRING or text.startswith(":")
         style = "'" if is_typed or ODD_SPACE_AS_SYNTAX.search(text) else None
         return self.represent_scalar("tag:yaml.org,2002:str", text, style)
 
-    def represent_literal(self, literal: Raw) -> yaml.Node:
-        text = bytes(literal).decode()
+    def represent_literal(self, literal: _Unquoted) -> yaml.Node:
+        text = str(literal)
         as_unquoted = (True, False)  # PyYAML's pair: without quotes, with quotes
         tag = self.resolve(yaml.ScalarNode, text, as_unquoted)  # type: ignore[no-untyped-call]
         return self.represent_scalar(tag, text)
 
-    def represent_number(self, number: _ExactNumber) -> yaml.Node:
+    def represent_number(self, number: _Number) -> yaml.Node:
         """YAML 1.1 takes 1e3 for text, so the emitter writes the tag before such a number."""
         kind = "int" if number.lstrip("-").isdigit() else "float"
         return self.represent_scalar(f"tag:yaml.org,2002:{kind}", str(number))
 
 
-_Dumper.add_representer(_ExactNumber, _Dumper.represent_number)
+_Dumper.add_representer(_Number, _Dumper.represent_number)
 _Dumper.add_representer(str, _Dumper.represent_text)
-_Dumper.add_representer(Raw, _Dumper.represent_literal)
+_Dumper.add_representer(_Unquoted, _Dumper.represent_literal)
 
 
 def encode_document(
-    pairs: Pairs, prefix: bytes, format: str, lists: str, exact: bool = False
+    entries: Iterable[Entry], prefix: bytes, format: str, lists: str, exact: bool = False
 ) -> bytes:
-    """Encodes keys whose names form a tree. `lists` and `exact` are those of `nest`."""
+    """Encodes sorted keys. `lists` and `exact` are those of `nest`. Errors: NestingError."""
     if format == "json":
-        root = nest(pairs, prefix, lists, exact, number=Raw, word=str)
+        root = nest(entries, prefix, lists, exact, number=Raw, word=str)
         return msgspec.json.format(msgspec.json.encode(root)) + b"\n"
-    root = nest(pairs, prefix, lists, exact, number=_ExactNumber if exact else Raw, word=Raw)
+    root = nest(entries, prefix, lists, exact, _Number, word=_Unquoted, unquoted=_Unquoted)
     return yaml.dump(root, Dumper=_Dumper, allow_unicode=True, encoding="utf-8", sort_keys=False)

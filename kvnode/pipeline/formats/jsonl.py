@@ -1,21 +1,24 @@
 """Reads and writes JSONL. Each line is {"key": ..., "value": ...}.
 
 `key_b64` and `value_b64` carry any bytes in base64. The bytes of `key_b64` follow the prefix
-exactly, even if they are empty or start with a slash.
+exactly, even if they are empty or start with a slash. A key with metadata also has `metadata_b64`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from kvnode.client.recipes.nested_data import Pairs
+from kvnode.base.limits import METADATA_BYTES_MAX
+from kvnode.client.recipes.nested_data import Entry
 from kvnode.pipeline.formats.dumps import explain_error
 from kvnode.pipeline.formats.reading import FormatError, Row
 from kvnode.pipeline.keys import key_below
+
+_Metadata = Annotated[bytes, msgspec.Meta(max_length=METADATA_BYTES_MAX)]
 
 
 class _Line(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -23,6 +26,7 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     key_b64: bytes | UnsetType = UNSET
     value: str | UnsetType = UNSET
     value_b64: bytes | UnsetType = UNSET
+    metadata_b64: _Metadata | UnsetType = UNSET
 
 
 _decode: Callable[[str], Any] = msgspec.json.Decoder(_Line).decode
@@ -48,10 +52,11 @@ def read(lines: Iterable[str]) -> Iterator[Row | FormatError]:
             yield FormatError(number, _field_fault("value", missing=value is UNSET), text)
         else:
             value = line.value.encode() if value is UNSET else value
+            metadata = line.metadata_b64 or b""
             if key is UNSET:
-                yield Row(line.key.encode(), value, number)
+                yield Row(line.key.encode(), value, number, metadata=metadata)
             else:
-                yield Row(key, value, number, naming="suffix")
+                yield Row(key, value, number, naming="suffix", metadata=metadata)
 
 
 def check_syntax(lines: Iterable[str]) -> None:
@@ -69,12 +74,13 @@ def _field_fault(name: str, missing: bool) -> str:
     return f"the record has both `{name}` and `{name}_b64`; remove one"
 
 
-def encode_lines(pairs: Pairs, prefix: bytes) -> bytes:
+def encode_lines(entries: Iterable[Entry], prefix: bytes) -> bytes:
     """Returns the lines that give these keys when they are read with the same prefix."""
     lines = []
-    for key, value in pairs:
+    for entry in entries:
+        key, value = entry.key, entry.value
         name = key.removeprefix(prefix)
-        line = _Line()
+        line = _Line(metadata_b64=entry.metadata or UNSET)
         try:
             if name and key_below(prefix, name) == key:
                 line.key = name.decode()

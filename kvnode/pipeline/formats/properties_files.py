@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import io
 import re
-from collections.abc import Iterator
-from itertools import chain
+from collections.abc import Iterable, Iterator
+from itertools import chain, dropwhile
+from operator import not_
 
 import javaproperties
 
-from kvnode.client.recipes.nested_data import Pairs
+from kvnode.client.recipes.nested_data import Entry, as_text, names_of
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.formats.reading import FormatError, line_at
 from kvnode.pipeline.formats.tree import MAP, STRING, Input, Node, Parsed
@@ -76,12 +77,16 @@ def _logical_lines(text: str, first: int) -> Iterator[tuple[int, str]]:
             parts = []
 
 
-def encode_properties(pairs: Pairs, prefix: bytes) -> bytes:
-    """Encodes keys in ASCII. The name a/b becomes a.b. Errors: PipelineError."""
+def encode_properties(entries: Iterable[Entry], prefix: bytes, exact: bool) -> bytes:
+    """Encodes keys in ASCII. The key a/b becomes a.b, unless that slash is a part of a name.
+
+    Errors: PipelineError.
+    """
     keys: dict[bytes, bytes] = {}
     lines = []
-    for key, value in pairs:
-        name = key.removeprefix(prefix).lstrip(b"/").replace(b"/", b".")
+    for entry in entries:
+        key, (_, value) = entry.key, as_text(prefix, entry, exact)
+        name = b".".join(dropwhile(not_, names_of(prefix, entry, exact)[0]))
         if not name:
             raise PipelineError(f"the key {printable(key)} has no name; --exclude it")
         first_key = keys.setdefault(name, key)

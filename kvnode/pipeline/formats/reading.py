@@ -42,6 +42,7 @@ class Row(Struct, gc=False):
     column: int = 0
     naming: Literal["name", "suffix", "key", "leased"] = "name"
     warning: str = ""
+    metadata: bytes = b""
 
 
 class Allowance:

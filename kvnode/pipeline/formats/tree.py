@@ -9,7 +9,6 @@ you change it.
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
@@ -17,6 +16,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from kvnode.client.recipes import key_types
+from kvnode.client.recipes.key_types import Spelling, json_number, spelling_of
 from kvnode.client.recipes.nested_data import YAML_WORDS
 from kvnode.pipeline.formats.reading import Allowance, FormatError
 
@@ -25,21 +26,21 @@ TOO_MANY_VALUES = f"it has more than {VALUES_MAX:,} values; split it, or convert
 TOO_DEEP = "the document is nested too deeply"
 _INT_DIGITS_MAX = 399
 
-Kind = Enum("Kind", "STRING NULL BOOLEAN NUMBER AMBIGUOUS BINARY JSON LIST MAP")
+Kind = Enum("Kind", "STRING NULL BOOLEAN NUMBER AMBIGUOUS UNQUOTED BINARY JSON LIST MAP")
 """Parsers disagree on an AMBIGUOUS value: YAML 1.1 reads off as false and 0644 as 420, and YAML 1.2
-as a string and as 644. JSON is text in that format, such as a table's row."""
-STRING, NULL, BOOLEAN, NUMBER, AMBIGUOUS, BINARY, JSON, LIST, MAP = Kind
+as a string and as 644. An UNQUOTED one is a string for both, or a date, but has a type for some
+parsers. JSON is text in that format, such as a table's row."""
+STRING, NULL, BOOLEAN, NUMBER, AMBIGUOUS, UNQUOTED, BINARY, JSON, LIST, MAP = Kind
 
-_UNQUOTED = re.compile(
-    r"""(|~|null|Null|NULL) | (true|True|TRUE|false|False|FALSE)
-    | ( [-+]? (?=\.?[0-9]) (?:0|[1-9][0-9]*|) (?:\.[0-9]*)? (?:[eE][-+]?[0-9]+)?
-        | 0x[0-9a-fA-F]{1,256} | 0o[0-7]{1,256} )
-    | ((?i: yes|no|on|off | [-+]? (?: \.inf|\.nan | 0b[01_]+ | 0o[0-7_]+ | 0x[0-9a-f_]+
-        | [0-9][0-9_]* (?::[0-5]?[0-9])* (?:\.[0-9_]* (?:e[-+]?[0-9]+)?)? )))""",
-    re.VERBOSE,
-)
-_KIND_OF_GROUP = STRING, NULL, BOOLEAN, NUMBER, AMBIGUOUS
-_DECIMAL = re.compile(r"\+?(-?)([0-9]*)(\.[0-9]*)?(.*)")
+_KIND_OF_SPELLING = {
+    Spelling(key_types.TEXT, in_yaml_1_2=True): STRING,
+    Spelling(key_types.NULL, in_yaml_1_2=True): NULL,
+    Spelling(key_types.BOOLEAN, in_yaml_1_2=True): BOOLEAN,
+    Spelling(key_types.NUMBER, in_yaml_1_2=True): NUMBER,
+    Spelling(key_types.BOOLEAN, in_yaml_1_2=False): AMBIGUOUS,
+    Spelling(key_types.NUMBER, in_yaml_1_2=False): AMBIGUOUS,
+    Spelling(key_types.UNQUOTED, in_yaml_1_2=False): UNQUOTED,
+}
 
 
 class Node(msgspec.Struct, gc=False):
@@ -51,6 +52,7 @@ class Node(msgspec.Struct, gc=False):
     line, column: from 1. The libraries for JSON and TOML report neither, and a search costs as
         much as parsing. So `line` is 0 there, and `column` is a number for `Parsed.locate`.
     is_document: whether it is the root of a document, from which --json-depth counts.
+    has_typed_name: whether its name has a type in YAML, as 80 and on do without quotes.
     """
 
     kind: Kind
@@ -59,6 +61,7 @@ class Node(msgspec.Struct, gc=False):
     line: int
     column: int = 0
     is_document: bool = False
+    has_typed_name: bool = False
 
 
 class Input(NamedTuple):
@@ -106,8 +109,7 @@ class Parsed:
 
 def kind_of(text: str) -> Kind:
     """Returns the kind of a value without quotes, by the rules of YAML 1.2."""
-    match = _UNQUOTED.fullmatch(text)
-    return _KIND_OF_GROUP[match.lastindex or 0] if match else STRING
+    return _KIND_OF_SPELLING[spelling_of(text)]
 
 
 def children(node: Node) -> list[Node]:
@@ -131,7 +133,7 @@ def plain(node: Node, of_json: Callable[[str], Any]) -> Any:
             for name, child in value.items()
         }
     if kind is NUMBER:
-        return of_json(value if value.isdigit() else _json_number(value))
+        return of_json(value if value.isdigit() else json_number(value))
     if kind is LIST:
         return [plain(child, of_json) for child in value]
     if kind is NULL or kind is BOOLEAN:
@@ -144,13 +146,6 @@ def plain(node: Node, of_json: Callable[[str], Any]) -> Any:
 def as_json(node: Node) -> bytes:
     """Returns a tree as compact JSON. Errors: UnicodeEncodeError."""
     return msgspec.json.encode(plain(node, msgspec.Raw))
-
-
-def _json_number(text: str) -> str:
-    if text.startswith(("0x", "0o")):
-        return str(int(text, 0))
-    sign, whole, fraction, exponent = _DECIMAL.findall(text)[0]
-    return f"{sign}{whole or 0}{'.0' if fraction == '.' else fraction}{exponent}"
 
 
 parse_literal: Callable[[str], Any] = json.JSONDecoder(

@@ -162,6 +162,8 @@ class _Parser:
             if is_flow and self._is_strict and self._source.text[mark.index - 1] == "?":
                 raise FormatError(mark.line + 1, "put text that starts with ? in quotes")
             node = self._build(self._next(), mark, depth)
+            if type(event) is _events.ScalarEvent and not (event.style or event.tag):
+                node.has_typed_name = kind_of(name) is not STRING
             # Only a bare << merges. In quotes or through an alias, it is an ordinary name.
             if name != "<<" or type(event) is not _events.ScalarEvent or event.style:
                 self._parsed.put(entries, name, node)

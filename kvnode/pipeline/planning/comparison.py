@@ -17,15 +17,19 @@ from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import cache, partial
 from itertools import chain, groupby
 
 from kvnode.base.limits import PIPELINE_GUARD_BYTES, PIPELINE_REQUESTS_MAX
 from kvnode.base.progress import Progress
+from kvnode.client.client import Client
 from kvnode.client.messages import RangeGuard, prefix_range
+from kvnode.client.recipes.key_types import key_type
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.changes import Change, Summary, count_changes
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.planning.list_items import ListItems
+from kvnode.pipeline.recorded_past import Excerpt
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import AnyReader, StoreReader
@@ -35,6 +39,10 @@ _GUARD_OVERHEAD_BYTES = 32
 _STAYS_LEASED = "not written, and has a lease in the store, so it is deleted when that expires"
 _LOSES_LEASE = "leased in the store; writing it removes the lease"
 _EXCLUDED = "excluded, but in the source, so it is written"
+_LOSES_TYPES = (
+    "{:,} of the values would not come back from an export as they were written, because this "
+    "store keeps no types: it is etcd, or awaits `kvnode upgrade finish`; use --exact there"
+)
 
 _Section = tuple[list[Record], Iterator[list[KeyValue]]]
 """A page of the source, and the stored pages to compare it with. Iterating reads them."""
@@ -69,6 +77,19 @@ def existence_guards(changes: list[Change]) -> list[RangeGuard]:
     return [
         RangeGuard(change.key, b"", key_count=1) for change in changes if change.action == "changed"
     ]
+
+
+def replacement(
+    stored: KeyValue, value: bytes | None, lease: int = 0, metadata: bytes = b""
+) -> Change:
+    """Returns the change of an existing key. A `value` of None deletes it."""
+    return Change(
+        stored.key, value, stored.value, stored.mod_revision, lease, metadata, stored.metadata
+    )
+
+
+def _addition(record: Record) -> Change:
+    return Change(record.key, record.value, metadata=record.metadata)
 
 
 def _sections(records: Spool[Record], target: Target, reader: AnyReader) -> Iterator[_Section]:
@@ -106,6 +127,11 @@ def _read_ahead(sections: Iterator[_Section]) -> Iterator[_Section]:
         yield from (future.result() for future in started)
 
 
+def _keeps_metadata(store: Client | Excerpt) -> bool:
+    """A backup archive can't tell whether its cluster did."""
+    return isinstance(store, Client) and store.supports_metadata()
+
+
 class Comparison:
     """The difference between a source and its target. Creating it reads the store."""
 
@@ -121,8 +147,11 @@ class Comparison:
         self._target = target
         self._guard_bytes = 0
         self._warnings = WarningLines()
+        self._keeps_metadata = cache(partial(_keeps_metadata, self.store))
+        self._lost_types = 0
         done = 0
         for page, stored in _read_ahead(_sections(records, target, reader)):
+            self._drop_unsupported_metadata(page)
             self._compare(page, stored)
             done += len(page)
             progress("comparing", done, records.item_count)
@@ -161,8 +190,18 @@ class Comparison:
                 yield next(record for record in records if record.key == change.key)
 
     def warnings(self) -> list[str]:
-        """Names the keys of the source that seem to belong to someone else."""
-        return self._warnings.lines()
+        """Names the source's keys that seem to belong to someone else, and counts lost types."""
+        is_lossy = self._lost_types and isinstance(self.store, Client)
+        return self._warnings.lines() + (
+            [_LOSES_TYPES.format(self._lost_types)] if is_lossy else []
+        )
+
+    def _drop_unsupported_metadata(self, records: list[Record]) -> None:
+        typed = [record for record in records if record.metadata]
+        if typed and not self._keeps_metadata():
+            for record in typed:
+                self._lost_types += key_type(record.metadata).needs_metadata
+                record.metadata = b""
 
     def _warn(self, key: bytes, text: str) -> None:
         self._warnings.add(printable(key), text)
@@ -180,7 +219,7 @@ class Comparison:
             for stored in page:
                 key = stored.key
                 while record is not None and record.key < key:
-                    changes.append(Change(record.key, record.value))
+                    changes.append(_addition(record))
                     record = next(remaining, None)
                 protected = stored.lease or key in exclusions  # these are never deleted
                 if protected:
@@ -188,9 +227,13 @@ class Comparison:
                 else:
                     covered.append(key)
                 if record is not None and record.key == key:
-                    differs = record.value != stored.value or stored.lease
+                    differs = (
+                        record.value != stored.value
+                        or stored.lease
+                        or (record.metadata != stored.metadata and self._keeps_metadata())
+                    )
                     if differs and not target.skip_existing:
-                        changes.append(Change(key, record.value, stored.value, stored.mod_revision))
+                        changes.append(replacement(stored, record.value, 0, record.metadata))
                     if protected:
                         # The guard of a range skips leased and excluded keys.
                         self.guards.append(RangeGuard(key, b"", key_count=1))
@@ -198,7 +241,7 @@ class Comparison:
                         self._warn(key, _STAYS_LEASED if target.skip_existing else _LOSES_LEASE)
                     record = next(remaining, None)
                 elif not protected and target.owns(key):
-                    changes.append(Change(key, None, stored.value, stored.mod_revision))
+                    changes.append(replacement(stored, None))
                 else:
                     foreign.add(key)
             self._add(changes)
@@ -207,7 +250,7 @@ class Comparison:
             elif covered:
                 self._guard_runs(covered, foreign)
         if record is not None:
-            self._add([Change(new.key, new.value) for new in (record, *remaining)])
+            self._add([*map(_addition, (record, *remaining))])
 
     def _add(self, changes: list[Change]) -> None:
         self.changes.extend(changes)

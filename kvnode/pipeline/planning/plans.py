@@ -63,7 +63,7 @@ from kvnode.pipeline.prefix_counts import maybe_count, prefix_hint
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.contents import SourceContents
-from kvnode.pipeline.source.kinds import Source, Store, read_source, read_store, shape_of
+from kvnode.pipeline.source.kinds import Source, Store, is_nested, read_source, read_store, shape_of
 from kvnode.pipeline.source.options import PathName
 from kvnode.pipeline.source.schema import Schema
 from kvnode.pipeline.store_reader import StoreReader, despite_compactions, open_reader
@@ -139,7 +139,7 @@ def plan(
         schema=schema,
         shape=shape_of(exact, lists, json_depth),
     )
-    if exact and isinstance(source, Mapping):
+    if isinstance(source, Mapping) and is_nested(source, exact):
         contents = _with_stored_numbers(contents, client, prefix, revision)
     # A skipped record may have been a list's item.
     owns_items = not (prune or skip_existing or contents.problems)

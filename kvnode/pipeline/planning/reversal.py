@@ -26,7 +26,7 @@ from kvnode.client.results import Event, KeyValue
 from kvnode.pipeline.changes import Change, changes_between
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_revision
 from kvnode.pipeline.keys import printable
-from kvnode.pipeline.planning.comparison import Comparison, Target, existence_guards
+from kvnode.pipeline.planning.comparison import Comparison, Target, existence_guards, replacement
 from kvnode.pipeline.planning.conflicts import Conflicts
 from kvnode.pipeline.planning.undo_digest import UndoDigest
 from kvnode.pipeline.recorded_past import Excerpt, RecordedPast
@@ -39,8 +39,8 @@ from kvnode.pipeline.warning_lines import WarningLines
 Revisions = int | Iterable[int | range]
 """One revision, or several revisions and ranges of revisions."""
 
-_State = tuple[bytes, int] | None
-"""A key's value and lease, or None if the key does not exist."""
+_State = tuple[bytes, int, bytes] | None
+"""A key's value, lease and metadata, or None if the key does not exist."""
 _LEASE_ENDED = "had a lease that has ended since, so its old value is not restored"
 
 
@@ -154,7 +154,9 @@ def _check_readable(client: Client | Excerpt, prefix: bytes, oldest: int, newest
 
 def _events(client: Client | Excerpt, prefix: bytes, first: int, last: int) -> Iterator[Event]:
     try:
-        for events in client.past_events(*prefix_range(prefix), start_revision=first, stamps=True):
+        for events in client.past_events(
+            *prefix_range(prefix), start_revision=first, stamps=True, metadata=True
+        ):
             for event in events:
                 if _revision_of(event) > last:
                     return
@@ -168,7 +170,7 @@ def _revision_of(event: Event) -> int:
 
 
 def _state(stored: KeyValue | None) -> _State:
-    return None if stored is None else (stored.value, stored.lease)
+    return None if stored is None else (stored.value, stored.lease, stored.metadata)
 
 
 class Reversal(Comparison):
@@ -203,17 +205,19 @@ class Reversal(Comparison):
             stored = stored_by_key.get(key)
             wanted = step.before
             if wanted is not None:
-                _, old_lease = wanted
+                _, old_lease, _ = wanted
                 if old_lease and self._has_ended(old_lease):
                     self._warn(key, _LEASE_ENDED)
                     wanted = None
             if _state(stored) == wanted:
                 continue
             if _state(stored) == step.after and not step.disturbed:
-                value, lease = wanted or (None, 0)
-                previous = stored.value if stored else None
-                written_at = stored.mod_revision if stored else 0
-                changes.append(Change(key, value, previous, written_at, lease))
+                value, lease, metadata = wanted or (None, 0, b"")
+                changes.append(
+                    replacement(stored, value, lease, metadata)
+                    if stored
+                    else Change(key, value, lease=lease, metadata=metadata)
+                )
             elif step.disturbed:
                 self._conflicts.add(key, stored, "changed between the revisions")
             else:

@@ -52,7 +52,7 @@ class LastWrite(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class ReviewedKey(msgspec.Struct, array_like=True, gc=False):
-    """A compared key: how it was `seen`, and which `value` and `lease` the plan gives it.
+    """A compared key: how it was `seen`, and the value, lease and metadata that it is to get.
 
     Without a value, the key is deleted, unless it `is_kept` as it was seen.
     """
@@ -62,13 +62,18 @@ class ReviewedKey(msgspec.Struct, array_like=True, gc=False):
     is_kept: bool = False
     value: bytes | None = None
     lease: int = 0
+    metadata: bytes = b""
 
     def is_as_planned(self, stored: KeyValue | None, last_write: LastWrite) -> bool:
         """Returns whether the key is known to be in the state that the plan leaves it in."""
         if stored is None:
             return self.value is None and not self.is_kept
         if not self.is_kept:
-            return (stored.value, stored.lease) == (self.value, self.lease)
+            return (stored.value, stored.lease, stored.metadata) == (
+                self.value,
+                self.lease,
+                self.metadata,
+            )
         return last_write.state == self.seen.state if self.seen.state else last_write == self.seen
 
 
@@ -93,9 +98,9 @@ class ReviewedState:
                 kept = reader.pages_around([reviewed.key for reviewed in page if reviewed.is_kept])
                 for key, reviewed, stored in join_by_key(page, chain.from_iterable(kept)):
                     if reviewed and reviewed.value is not None:
-                        yield Record(key, reviewed.value, file=0, line=0, column=0)
+                        yield _record(key, reviewed.value, reviewed.metadata)
                     elif reviewed and reviewed.is_kept and stored:
-                        yield Record(key, stored.value, file=0, line=0, column=0)
+                        yield _record(key, stored.value, stored.metadata)
 
         records = Spool(list[Record])
         records.fill(wanted(), lambda record: len(record.key) + len(record.value))
@@ -165,7 +170,9 @@ def review_of(comparison: Comparison) -> ReviewedState:
         for key, stored, change in join_by_key(comparison.stored_keys(), comparison.changes):
             seen = _last_write(stored, with_hash)
             if change:
-                yield ReviewedKey(key, seen, value=change.value, lease=change.lease)
+                yield ReviewedKey(
+                    key, seen, value=change.value, lease=change.lease, metadata=change.metadata
+                )
             else:
                 yield ReviewedKey(key, seen, is_kept=True)
 
@@ -179,6 +186,10 @@ def spool_of(keys: Iterable[ReviewedKey]) -> Spool[ReviewedKey]:
     spool = Spool(list[ReviewedKey])
     spool.fill(keys, lambda reviewed: len(reviewed.key) + len(reviewed.value or b""))
     return spool
+
+
+def _record(key: bytes, value: bytes, metadata: bytes) -> Record:
+    return Record(key, value, file=0, line=0, column=0, metadata=metadata)
 
 
 def _maybe_identity(comparison: Comparison) -> StoreIdentity | None:

@@ -1,6 +1,6 @@
 """Keeps the stored spelling of numbers that have passed through Python.
 
-An exact import stores 1.10 and 1e3 as they were written. `Mirror.nested` returns them as floats,
+An import stores 1.10 and 1e3 as they were written. `Mirror.nested` returns them as floats,
 which have no spelling, and at most 17 digits. Publishing that data again would write 1.1 and
 1000.0, although the program has changed nothing. The commit hash 1234e567 would become Infinity.
 """
@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from kvnode.client.recipes.nested_data import is_json
+from kvnode.client.recipes.key_types import GUESS, TEXT, key_type
+from kvnode.client.recipes.nested_data import is_json, is_list, is_literal
 from kvnode.pipeline.formats.tree import parse_literal
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.spool import Spool
@@ -17,7 +18,7 @@ from kvnode.pipeline.store_reader import AnyReader
 
 
 def with_stored_numbers(records: Spool[Record], reader: AnyReader) -> Spool[Record]:
-    """Returns records in JSON, each with the stored value if Python reads both as the same data.
+    """Returns the records, each with the stored value if Python reads both as the same data.
 
     Errors: those of `reader`.
     """
@@ -26,10 +27,22 @@ def with_stored_numbers(records: Spool[Record], reader: AnyReader) -> Spool[Reco
         found = reader.find([record.key for record in page])
         for index, record in enumerate(page):
             stored = found.get(record.key)
-            if stored is not None and _is_respelled(stored.value, record.value):
-                page[index] = replace(record, value=stored.value)
+            if (
+                stored is not None
+                and _is_json(record)
+                and _is_respelled(stored.value, record.value)
+            ):
+                page[index] = replace(record, value=stored.value, metadata=stored.metadata)
         result.extend(page)
     return result
+
+
+def _is_json(record: Record) -> bool:
+    """The text "1.1" of a program is no number, so it replaces 1.10."""
+    kind = key_type(record.metadata).kind
+    if kind == GUESS:
+        return is_literal(text := record.value.decode()) or is_list(text)
+    return kind != TEXT and is_json(record.value)
 
 
 def _is_respelled(stored: bytes, new: bytes) -> bool:

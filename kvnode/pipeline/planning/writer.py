@@ -58,7 +58,10 @@ def check_atomic_size(comparison: Comparison) -> None:
     """Raises PipelineError if the changes exceed what kvnode publishes in one revision."""
     count = comparison.summary.total
     size = sum(
-        len(change.key) + len(change.value or b"") + len(change.previous or b"")
+        len(change.key)
+        + len(change.value or b"")
+        + len(change.previous or b"")
+        + len(change.metadata)
         for change in comparison.changes
     )
     if count > limits.PUBLISH_CHANGES_MAX or size > limits.PUBLISH_BYTES_MAX:
@@ -248,6 +251,12 @@ class ChangeWriter:
         puts = {change.key: change.value for change in changes if change.value is not None}
         deletes = [change.key for change in changes if change.value is None]
         leases = {change.key: change.lease for change in changes if change.lease}
+        # A put keeps the key's metadata, unless it names another.
+        metadata = {
+            change.key: change.metadata
+            for change in changes
+            if change.metadata != change.previous_metadata and change.value is not None
+        }
         if self._can_publish:
             try:
                 return self._client.publish(
@@ -256,6 +265,7 @@ class ChangeWriter:
                     compared_at=compared_at,
                     guards=guards,
                     leases=leases,
+                    metadata=metadata,
                     excluded=self._exclusions.patterns if _has_ranges(guards) else (),
                     message=self._message,
                 ).last_revision

@@ -1,8 +1,7 @@
 """Warns of an export that is correct, but probably not the one that was meant.
 
-For example, `kvnode export > shop.yaml` writes JSONL, the default for standard output. And the
-store does not remember an import's options: without the same --lists, hosts/0 and hosts/1 come back
-as a map instead of a list.
+For example, a store without metadata does not remember an import's options: without the same
+--lists, hosts/0 and hosts/1 come back as a map instead of a list.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from kvnode.pipeline.spool import Spool
 
 def name_warnings(output: PathName | BinaryIO, format: str, is_chosen: bool) -> Iterator[str]:
     """Compares a file's name with its format. `is_chosen` says that the user gave the format."""
-    path = os.fspath(output) if isinstance(output, str | os.PathLike) else _path_of(output)
+    path = name_of(output)
     named = detection.by_name(path)
     if named and format not in (named, "files"):
         yield f"{place(path)} is written as {format}, although its name says {named}; see --format"
@@ -32,10 +31,12 @@ def name_warnings(output: PathName | BinaryIO, format: str, is_chosen: bool) -> 
         yield f"{place(path)} is written as {format}, because its name has no format; see --format"
 
 
-def _path_of(file: BinaryIO) -> str:
-    """Linux knows the file behind a shell's `> shop.yaml`. Elsewhere this returns ""."""
+def name_of(output: PathName | BinaryIO) -> str:
+    """Returns the path of an output, or "". Linux knows the file behind a shell's `> shop.yaml`."""
+    if isinstance(output, str | os.PathLike):
+        return os.fspath(output)
     with suppress(OSError, AttributeError):
-        return os.readlink(f"/proc/self/fd/{file.fileno()}")
+        return os.readlink(f"/proc/self/fd/{output.fileno()}")
     return ""
 
 
@@ -47,7 +48,7 @@ def shape_warnings(
         if exact or lists != "json":
             yield f"--exact and --lists have no effect on {format}; see --format"
         return
-    if not exact and looks_exact((record.key, record.value) for record in records):
+    if not exact and looks_exact(records):
         yield "values are JSON, and quotes and escapes stay; after an exact import, add --exact"
     if format in ("yaml", "json") and (folder := _missed_list(records, prefix, lists)):
         yield (
@@ -60,6 +61,8 @@ def _missed_list(records: Spool[Record], prefix: bytes, lists: str) -> bytes:
     """Returns a folder that another value of `lists` would make a list, or b""."""
     names_by_folder: dict[bytes, set[str]] = defaultdict(set)
     for record in records:
+        if record.metadata:  # the store keeps it, so a list would have been recorded
+            return b""
         folder, *names = record.key.removeprefix(prefix).split(b"/")
         for name in names:
             names_by_folder[folder].add(name.decode())

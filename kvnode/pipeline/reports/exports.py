@@ -14,11 +14,8 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
-from operator import attrgetter
 from pathlib import Path
 from typing import BinaryIO
-
-import msgspec
 
 from kvnode.base.files.folders import names_in, require_local
 from kvnode.base.files.safe_paths import closing_fd, locate, work_folder
@@ -26,22 +23,14 @@ from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder
-from kvnode.client.recipes.nested_data import (
-    LIST_FORMS,
-    FaultOf,
-    Pairs,
-    decode_exact,
-    exact_fault,
-    text_fault,
-    tree_faults,
-)
+from kvnode.client.recipes.nested_data import LIST_FORMS, Entry, NestingError, as_text, build_tree
 from kvnode.pipeline.errors import OptionError, PipelineError, check_switches, one_line
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.formats.jsonl import encode_lines
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
-from kvnode.pipeline.reports.export_warnings import name_warnings, shape_warnings
+from kvnode.pipeline.reports.export_warnings import name_of, name_warnings, shape_warnings
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.source.finding.search import is_bookkeeping
 from kvnode.pipeline.source.kinds import Store, read_store
@@ -53,7 +42,6 @@ from kvnode.sidecar.variables import name_change_warnings
 _GET_ROWS = "`kvnode get {prefix} --prefix --print-value-only > rows.jsonl`"
 FORMATS = ("jsonl", "yaml", "json", "env", "properties", "files")
 _FILE_NAME_BYTES_MAX = 255
-_as_pair = attrgetter("key", "value")
 
 
 @dataclass(frozen=True)
@@ -85,11 +73,10 @@ def export(
 
     output: a binary file or a path. A path appears only when it is complete, and only its owner can
         read it. For the format `files` it is a directory, which must be new or empty.
-    format: one of FORMATS. The default follows the path's extension, or is jsonl.
+    format: one of FORMATS. The default follows the extension of the file's name, or is jsonl.
     revision: the revision or the time to export, or 0 for the current one.
-    lists: how lists are stored, as for `Files`. YAML and JSON get them back as lists.
-    exact: the keys come from an exact import, as `Files` describes it. A value that is not JSON
-        is taken as text.
+    lists, exact: the options of `Files` with which the keys were imported. They are needed only if
+        the store keeps no metadata, as etcd doesn't. A value that is not JSON is taken as text.
     allow: for env, the protected variables that keys may set, such as PATH.
     keep_names: for env, don't convert names to upper case.
     exclude, progress: as for `plan`.
@@ -98,7 +85,7 @@ def export(
     """
     path = os.fspath(output) if isinstance(output, str | os.PathLike) else ""
     is_chosen = bool(format)
-    format = format or detection.by_name(path) or "jsonl"
+    format = format or detection.by_name(name_of(output)) or "jsonl"
     prefix = as_folder(prefix)
     _check_options(path, format, lists, prefix)
     check_switches(exact=exact, keep_names=keep_names)
@@ -106,26 +93,22 @@ def export(
         raise OptionError("--keep-names needs --format env")
     exclusions = Exclusions(prefix, exclude)
     contents = read_store(Store(client, revision=revision), exclusions, prefix, progress)
-    if format == "files":
-        _check_tree(contents.records, prefix, _file_fault)
-    elif exact and format != "jsonl":
-        _check_tree(contents.records, prefix, exact_fault)
-    elif format in ("yaml", "json"):
-        _check_tree(contents.records, prefix, text_fault)
     pages = _with_progress(contents.records, progress)
     records: Iterator[Record] = chain.from_iterable(pages)
-    if exact and format in ("env", "properties"):
-        records = (_as_text(record, prefix) for record in records)
-    if format == "files":
-        _write_folder(records, prefix, path)
-    elif format == "jsonl":
-        with _open_output(output) as file:
-            file.writelines(encode_lines(map(_as_pair, page), prefix) for page in pages)
-    else:
-        pairs = map(_as_pair, records)
-        data = _encode_settings(pairs, prefix, format, lists, exact, allow, keep_names)
-        with _open_output(output) as file:
-            file.write(data)
+    try:
+        if format == "files":
+            build_tree(contents.records, prefix, _path_of_file, lambda _: None)
+            _write_folder(records, prefix, path)
+        elif format == "jsonl":
+            with _open_output(output) as file:
+                file.writelines(encode_lines(page, prefix) for page in pages)
+        else:
+            data = _encode_settings(records, prefix, format, lists, exact, allow, keep_names)
+            with _open_output(output) as file:
+                file.write(data)
+    except NestingError as error:
+        heading = "this format cannot hold these keys; export JSONL, or --exclude them"
+        raise PipelineError("\n".join([heading, *map(one_line, error.args)])) from None
     warnings = [
         *contents.warnings,
         *exclusions.warnings(),
@@ -155,7 +138,7 @@ def _check_options(path: str, format: str, lists: str, prefix: bytes) -> None:
 
 
 def _encode_settings(
-    pairs: Pairs,
+    records: Iterable[Record],
     prefix: bytes,
     format: str,
     lists: str,
@@ -168,11 +151,12 @@ def _encode_settings(
     from kvnode.pipeline.formats import document_writer, env_files, properties_files
 
     if format == "env":
+        pairs = (as_text(prefix, record, exact) for record in records)
         data = env_files.encode_env(pairs, prefix, allow, keep_names)
     elif format == "properties":
-        data = properties_files.encode_properties(pairs, prefix)
+        data = properties_files.encode_properties(records, prefix, exact)
     else:
-        data = document_writer.encode_document(pairs, prefix, format, lists, exact)
+        data = document_writer.encode_document(records, prefix, format, lists, exact)
     if faults := parse_alone(data, format, "").invalid:
         heading = "an import could not read this export; export JSONL, or --exclude the key"
         raise PipelineError(f"{heading}\n{one_line(faults[0].reason)}")
@@ -183,12 +167,6 @@ def _open_output(output: PathName | BinaryIO) -> AbstractContextManager[BinaryIO
     return private_file(output) if isinstance(output, str | os.PathLike) else nullcontext(output)
 
 
-def _as_text(record: Record, prefix: bytes) -> Record:
-    """Removes the escapes and the quotes of an exact import."""
-    key, value = decode_exact(prefix, record.key, record.value)
-    return msgspec.structs.replace(record, key=key, value=value)
-
-
 def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[list[Record]]:
     done = 0
     for page in records.pages():
@@ -197,22 +175,19 @@ def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[list[
         progress("exporting", done, records.item_count)
 
 
-def _check_tree(records: Iterable[Record], prefix: bytes, fault_of: FaultOf) -> None:
-    """Raises PipelineError if a tree of names cannot hold these sorted records."""
-    if faults := tree_faults(((record.key, record.value) for record in records), prefix, fault_of):
-        heading = "this format cannot hold these keys; export JSONL, or --exclude them"
-        raise PipelineError("\n".join([heading, *map(one_line, faults)]))
-
-
-def _file_fault(name: bytes, value: bytes) -> str:
+def _path_of_file(prefix: bytes, entry: Entry) -> tuple[list[bytes], str]:
+    """Returns the names in a key's path, for `build_tree`. Errors: ValueError with the fault."""
+    name = entry.key.removeprefix(prefix)
+    if not name or (prefix and name.startswith(b"/")):
+        raise ValueError("the name after the prefix is empty")
     if name.startswith(b"/"):
-        return "a path in a folder cannot start with a slash; give --prefix /"
+        raise ValueError("a path in a folder cannot start with a slash; give --prefix /")
     for part in name.split(b"/"):
         is_reserved = part in (b"", b".") or is_bookkeeping(os.fsdecode(part).lower())
         has_separator = b"\0" in part or os.path.basename(part) != part
         if is_reserved or has_separator or len(part) > _FILE_NAME_BYTES_MAX:
-            return f'"{printable(part)}" cannot be the name of a file'
-    return ""
+            raise ValueError(f'"{printable(part)}" cannot be the name of a file')
+    return name.decode("latin-1").encode().split(b"/"), ""  # a file's name need not be UTF-8
 
 
 def _write_folder(records: Iterable[Record], prefix: bytes, folder: PathName) -> None:

@@ -21,6 +21,7 @@ class Record(msgspec.Struct, array_like=True, gc=False):
     file: int
     line: int
     column: int
+    metadata: bytes = b""
 
 
 @dataclass

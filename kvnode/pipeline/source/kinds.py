@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import chain
-from typing import Any
+from typing import Any, Literal
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.progress import Progress, no_progress
@@ -146,6 +146,11 @@ def validate(
     return Validated(contents.records.item_count, warnings)
 
 
+def is_nested(data: Mapping[Any, Any], exact: bool) -> bool:
+    """Returns whether a mapping is read like a JSON file, and not as keys and their values."""
+    return exact or not all(isinstance(value, Data) for value in data.values())
+
+
 def _read(source: Source, exclusions: Exclusions, options: ReadOptions) -> SourceContents:
     if isinstance(source, Store):
         if options.shape != NO_OPTIONS:
@@ -163,7 +168,7 @@ def _read(source: Source, exclusions: Exclusions, options: ReadOptions) -> Sourc
         paths: list[PathName] = []
         stages.read_rows("<items>", _pairs(source, paths))
         stages.read_files(Files(*paths))
-    elif options.shape.exact or not all(isinstance(value, Data) for value in source.values()):
+    elif is_nested(source, bool(options.shape.exact)):
         stages.read_nested(source)
     else:
         stages.read_rows("<items>", _pairs(source.items(), []))
@@ -195,7 +200,8 @@ def _read_store(store: Store, exclusions: Exclusions, options: ReadOptions) -> S
             if is_omitted:
                 exclusions.note_match(key)
             if stored.lease or not is_omitted:
-                yield Row(name, stored.value, 0, 0, "leased" if stored.lease else "suffix")
+                naming: Literal["leased", "suffix"] = "leased" if stored.lease else "suffix"
+                yield Row(name, stored.value, line=0, naming=naming, metadata=stored.metadata)
 
     stages = Stages(replace(options, record_bytes_max=sys.maxsize))
     stages.read_rows("<store>", rows())

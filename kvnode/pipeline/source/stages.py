@@ -37,6 +37,7 @@ from kvnode.pipeline.source.records.flatten import flatten
 from kvnode.pipeline.source.records.keyless_files import EMPTY_LIST, KeylessFiles
 from kvnode.pipeline.source.schema import check_schema, record_tree
 
+_UNTYPED_FORMATS = "env", "properties", "ini"
 _NO_KEYS = "it has no keys"
 _NO_ROWS = "it has no rows; if that is intended, add --allow-empty"
 _MERGE_SECTIONS = "the second would drop the keys below the first, so merge them, or remove one"
@@ -55,6 +56,7 @@ class Stages:
         self._layers: list[Layer] = []  # with --override
         self._schema_trees: dict[object, Node] = {}
         self._files_in_trees: set[int] = set()
+        self._untyped_files: set[int] = set()
         self._profiles: set[str] = set()
         self._allows_encrypted = True
 
@@ -157,6 +159,8 @@ class Stages:
         stem = "" if self._shape.file_names is False else name.rpartition(".")[0].removesuffix("/")
         folders = tuple(stem.split("/")) if stem else ()
         self._records.settings.add(file)
+        if format in _UNTYPED_FORMATS:
+            self._untyped_files.add(file)
         count_before = self._records.count
         try:
             if not stem.isprintable():
@@ -212,7 +216,8 @@ class Stages:
 
     def _add_tree(self, root: Node, files: list[int]) -> None:
         """A schema sees the tree in place of the records of `files`. Errors: FormatError."""
-        self._records.add_tree(flatten(root, self._options.prefix, self._shape, self._allowance))
+        prefix, untyped = self._options.prefix, self._untyped_files
+        self._records.add_tree(flatten(root, prefix, self._shape, self._allowance, untyped))
         if self._options.schema and files:
             self._schema_trees[id(root)] = root
             self._files_in_trees.update(files)

@@ -21,8 +21,10 @@ def imported(store: StoreUnderTest) -> None:
 
 def test_exec(store: StoreUnderTest, become: Mock) -> None:
     store.put({f"/shared/{name}": "text" for name in "abcd"})
-    assert "add --exact" in store.run("exec --prefix /shared --prefix /p -- true")
-    assert not store.run("exec --prefix /shared --prefix /p --exact -- true")
+    assert (
+        "add --exact" in store.run("exec --prefix /shared --prefix /p -- true")
+    ) == store.is_etcd
+    assert not store.run(f"exec --prefix /shared --prefix /p {'--exact' * store.is_etcd} -- true")
     _, variables = become.call_args.args
     assert variables.items() >= {(b"DB_PASSWORD", b'a"b'), (b"PORT", b"80"), (b"HOST", b"db")}
 
@@ -34,7 +36,8 @@ def test_decoded_variables_are_checked(store: StoreUnderTest, become: Mock) -> N
 
 
 def test_render(store: StoreUnderTest) -> None:
-    assert "add --exact" in store.run("render a.j2 - --prefix /p")
+    printed = store.run("render a.j2 - --prefix /p")
+    assert "add --exact" in printed if store.is_etcd else printed == 'a"b 80 db'
     assert store.run("render a.j2 - --prefix /p --exact") == 'a"b 80 db'
     store.put({"/p/db/password": "b"})
     assert "two keys are named" in store.run("render a.j2 - --prefix /p --exact", 1)

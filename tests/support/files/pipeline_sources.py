@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import chdir
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
-from kvnode.pipeline.source.contents import SourceContents
+from kvnode.pipeline.source.contents import Record, SourceContents
 from kvnode.pipeline.source.options import Files, ReadOptions
 from kvnode.pipeline.source.stages import Stages
 from tests.support import paths
@@ -41,6 +42,11 @@ def read_text(
     with TemporaryDirectory() as folder, chdir(folder):
         write_files(".", {name: text})
         return read(Files(name, format=format), prefix, override)
+
+
+def entries(pairs: Iterable[tuple[bytes, bytes]]) -> list[Record]:
+    """Returns keys without metadata, as etcd has them."""
+    return [Record(key, value, file=0, line=0, column=0) for key, value in pairs]
 
 
 def pairs(contents: SourceContents) -> dict[bytes, bytes]:

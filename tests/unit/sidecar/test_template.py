@@ -26,7 +26,9 @@ def template(text: str) -> Template:
 
 
 def render(template: Template, value: str) -> str:
-    kvs = [SimpleNamespace(key=key, value=value.encode()) for key in (b"/p/a", b"/p/b")]
+    kvs = [
+        SimpleNamespace(key=key, value=value.encode(), metadata=b"") for key in (b"/p/a", b"/p/b")
+    ]
     return template.render(b"/p/", kvs).decode()
 
 
@@ -69,19 +71,19 @@ def test_false_text_is_never_true(text: str) -> None:
     [
         ("1 if v | bool else 2", "False\n", "2"),
         ("v | bool | int", "on", "1"),
-        ("key('missing', false) | bool", "", "False"),
-        ("v | fromjson | bool", "0", "False"),
+        ("key('missing', false) | bool", "", "false"),
+        ("v | fromjson | bool", "0", "false"),
         ("'' or v", "0", "0"),
-        ("v == '0' and v != ''", "0", "True"),
+        ("v == '0' and v != ''", "0", "true"),
         ("v | default(1)", "0", "0"),
         ("[v] | select('ne', '') | list | tojson", "0", '["0"]'),
         ("v | int", " -010\n", "-10"),
         ("v | int(base=16)", "0xff", "255"),
         ("v | float | int", "1.5", "1"),
-        ("v == 0", "auto", "False"),
-        ("v not in [0, '0']", "1", "True"),
-        ("v in [1] | map('string')", "1", "True"),
-        ("v >= '09' and v <= '10' and 1 < v | int < 11", "10", "True"),
+        ("v == 0", "auto", "false"),
+        ("v not in [0, '0']", "1", "true"),
+        ("v in [1] | map('string')", "1", "true"),
+        ("v >= '09' and v <= '10' and 1 < v | int < 11", "10", "true"),
         ("'0' * v | int + '.' + v", "2", "00.2"),
         ("':' in v and v[0] ~ v | length", "[::1]", "[5"),
         ("v | list | join('-')", "ab", "a-b"),
@@ -221,3 +223,58 @@ def test_the_quotes_of_an_exact_import(caplog: pytest.LogCaptureFixture) -> None
         assert render(made, '"db"') == '"db"'
     [warning] = caplog.messages
     assert "keep their quotes" in warning
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("{% if (v | fromjson).update %}on{% else %}off{% endif %}", "off"),
+        (
+            "{{ (v | fromjson).items }} {{ (v | fromjson).keys() | list }}",
+            '[1] ["update", "items", "b"]',
+        ),
+        (
+            "{{ (v | fromjson).update }} {{ 'x=' ~ true }} {{ [true, 1] | join(',') }}",
+            "false x=true true,1",
+        ),
+        ("{{ v | fromjson | tojson }}", '{"update": false, "items": [1], "b": "<é\'>"}'),
+        ("{{ none | tojson }}{{ 1 if false }}", "null"),
+    ],
+)
+def test_a_dot_reads_a_field_and_values_are_spelled_as_json(text: str, expected: str) -> None:
+    assert render(template(text), '{"update": false, "items": [1], "b": "<é\'>"}') == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("{{ (v | fromjson).copy }}", "has no attribute 'copy'"),
+        ("{{ (v | fromjson)['copy'] }}", "has no attribute 'copy'"),
+        ("{{ v.upper }}", "has no attribute 'upper'"),
+        ("{{ hostname }}", "a function can't be printed"),
+        ("{{ [1] | map('string') }}", "a generator can't be printed"),
+        ("{{ (v | fromjson).a }}", "null can't be printed"),
+        ("{{ 'x' ~ (v | fromjson).a }}", "null can't be printed"),
+    ],
+)
+def test_what_has_no_spelling_is_an_error(text: str, message: str) -> None:
+    with pytest.raises(CallerError, match=message):
+        render(template(text), '{"a": null}')
+
+
+def test_a_method_that_is_called_stays_in_the_sandbox() -> None:
+    with pytest.raises(CallerError, match="unsafe"):
+        render(template("{{ v.__class__.mro() }}"), "x")
+    assert render(template("{{ '{0}'.format(v) }}"), "x") == "x"
+
+
+def test_numbered_items_come_in_the_order_of_their_list() -> None:
+    kvs = [SimpleNamespace(key=b"/p/l/%d/x" % n, value=b"%d" % n, metadata=b"") for n in range(12)]
+    Path("in.j2").write_text("{{ keys('l').values() | join }} {{ folders('l') | join }}")
+    assert Template("in.j2").render(b"/p/", kvs) == b"01234567891011 01234567891011"
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+def test_a_template_keeps_its_line_endings(end: str) -> None:
+    Path("in.j2").write_bytes(f"a{end}{{{{ key('a') }}}}{end}".encode())
+    assert render(Template("in.j2"), "x\ny") == f"a{end}x\ny{end}"

@@ -67,7 +67,7 @@ class RecordBuilder:
                 key = prefix + key
             elif key and (row.naming == "name" or not key.startswith(prefix)):
                 key = key_below(prefix, key)
-            batch.append(record := Record(key, row.value, file, row.line, row.column))
+            batch.append(record := Record(key, row.value, file, row.line, row.column, row.metadata))
             if row.warning:
                 self.warnings.add(self._problems.place(record), row.warning)
             size += len(key) + len(row.value)

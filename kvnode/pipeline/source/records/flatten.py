@@ -2,13 +2,19 @@
 
 A value is the text that its author wrote, so 0123, off and 1.10 stay as they are. A `Shape` decides
 what becomes of lists, deep subtrees and empty maps. With `exact`, each value is JSON instead.
+A record's metadata keeps what its key and its value don't show (client/recipes/key_types).
 """
 
 from __future__ import annotations
 
+from collections.abc import Container
 from dataclasses import dataclass, field
+from functools import lru_cache
 
-from kvnode.client.recipes.nested_data import escape_name, is_numbered, item_names
+from kvnode.base.limits import METADATA_BYTES_MAX
+from kvnode.client.recipes import key_types
+from kvnode.client.recipes.key_types import GUESS, KeyType
+from kvnode.client.recipes.nested_data import escape_name, is_list, is_numbered, item_names
 from kvnode.pipeline.formats.reading import Allowance, FormatError
 from kvnode.pipeline.formats.tree import (
     AMBIGUOUS,
@@ -23,11 +29,17 @@ from kvnode.pipeline.formats.tree import (
 from kvnode.pipeline.keys import key_below
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.source.options import Shape
+from kvnode.pipeline.source.records.metadata import kind_of_scalar, unquoted_runs
 
 _LOSES_TYPE = (
     "a value such as yes, off, 0644, .inf or !!binary would come back as text, which --exact "
     "does not allow; write true, false or a decimal number, or put it in quotes"
 )
+_TOO_MUCH_METADATA = (
+    f"its types need more than {METADATA_BYTES_MAX} bytes of metadata, so it would not come back "
+    "as written; put values such as no, 0644 and dates in quotes, or use fewer slashes in names"
+)
+_BRACKETS_SURELY_GUESSED = 40
 
 
 @dataclass
@@ -39,14 +51,23 @@ class Flattened:
     invalid: list[tuple[Node, str]] = field(default_factory=list)
 
 
-def flatten(root: Node, prefix: bytes, shape: Shape, allowance: Allowance) -> Flattened:
-    """`root` is a document, or the folders above documents. Errors: FormatError."""
+def flatten(
+    root: Node, prefix: bytes, shape: Shape, allowance: Allowance, untyped_files: Container[int]
+) -> Flattened:
+    """`root` is a document, or the folders above documents. Errors: FormatError.
+
+    untyped_files: the numbers of the files whose format has only text.
+    """
     result = Flattened()
     add_record = result.records.append
     is_exact = shape.exact
 
-    def add_entries(parent: Node, folder: bytes, depth: int | None) -> None:
-        """`depth` is that of `parent` in its document. It is None for the folders above."""
+    def add_entries(parent: Node, folder: bytes, depth: int | None, above: str) -> None:
+        """`depth` is that of `parent` in its document. It is None for the folders above.
+
+        `above` are the LEVELS of `folder`.
+        """
+        plain_levels = (key_types.ITEM if parent.kind is LIST else key_types.NAME) + above
         if parent.kind is LIST:
             result.lists.append((folder[:-1], parent))
             entries = zip(item_names(len(parent.value), shape.lists), parent.value, strict=True)
@@ -63,53 +84,88 @@ def flatten(root: Node, prefix: bytes, shape: Shape, allowance: Allowance) -> Fl
                     key = folder + name
                 else:
                     key = key_below(prefix, name) if name else b""
+                levels = plain_levels
+                if parent.kind is MAP and (node.has_typed_name or "/" in text or "~" in text):
+                    levels = _levels_of(key[len(folder) :], node, is_exact) + above
                 value = node.value
                 if type(value) is str and not is_exact:
-                    add_record(Record(key, value.encode(), node.file, node.line, node.column))
+                    kind = GUESS if node.file in untyped_files else kind_of_scalar(node)
+                    add(key, value.encode(), node, _encode_type(kind, levels))
                     continue
                 own_depth = 0 if node.is_document else None if depth is None else depth + 1
                 if not _is_folder(node, own_depth, shape):
-                    add_value(key, node, own_depth)
+                    add_value(key, node, own_depth, levels)
                 elif parent is root and not is_exact:
-                    add_entries(node, key_below(prefix, name + b"/"), own_depth)
+                    add_entries(node, key_below(prefix, name + b"/"), own_depth, levels)
                 else:
-                    add_entries(node, key + b"/", own_depth)
+                    add_entries(node, key + b"/", own_depth, levels)
             except UnicodeEncodeError:
                 result.invalid.append((node, "a \\u escape is not a valid character"))
 
-    def add_value(key: bytes, node: Node, depth: int | None) -> None:
+    def add(key: bytes, value: bytes, node: Node, metadata: bytes) -> None:
+        if len(metadata) > METADATA_BYTES_MAX:
+            result.invalid.append((node, _TOO_MUCH_METADATA))
+        else:
+            add_record(Record(key, value, node.file, node.line, node.column, metadata))
+
+    def add_value(key: bytes, node: Node, depth: int | None, levels: str) -> None:
         if is_exact and (lossy := _find_lossy(node)):
             result.invalid.append((lossy, _LOSES_TYPE))
             return
+        recorded = KeyType(GUESS, levels)
         if node.kind is BINARY:
-            value = node.value
+            value, recorded = node.value, KeyType(key_types.BINARY, levels)
         elif node.kind is MAP and shape.empty_map is not None and not shape.is_json_at(depth):
             value = shape.empty_map.encode()
             allowance.charge(len(value), node.line)
         else:
-            value = as_json(node)
+            value, runs = as_json(node), unquoted_runs(node)
+            if is_exact or runs or not _is_guessed(value):
+                recorded = KeyType(key_types.EXACT if is_exact else key_types.JSON, levels, runs)
         if node.kind is LIST and shape.has_numbered_lists and not shape.is_json_at(depth):
             result.lists.append((key, node))  # it is empty
-        add_record(Record(key, value, node.file, node.line, node.column))
+        add(key, value, node, recorded.encode())
 
     try:
-        add_entries(root, prefix, 0 if root.is_document else None)
+        add_entries(root, prefix, 0 if root.is_document else None, above="")
     except RecursionError:
         raise FormatError(1, TOO_DEEP) from None
     return result
 
 
+@lru_cache(maxsize=1024)
+def _encode_type(kind: str, levels: str) -> bytes:
+    return KeyType(kind, levels).encode()
+
+
+def _levels_of(name: bytes, node: Node, is_exact: bool) -> str:
+    """Returns the LEVELS of a node's name, as it stands in the key."""
+    if node.has_typed_name and not (is_exact and b"~" in name):
+        first = key_types.UNQUOTED_NAME
+    else:
+        first = key_types.ESCAPED if is_exact else key_types.NAME
+    return key_types.CONTINUED * name.count(b"/") + first
+
+
+def _is_guessed(value: bytes) -> bool:
+    """Returns whether a reader takes a list or a map in JSON for one. A deep list stays text."""
+    if not value.startswith(b"["):
+        return value == b"{}"
+    is_shallow = value.count(b"[") + value.count(b"{") <= _BRACKETS_SURELY_GUESSED
+    return is_shallow or is_list(value.decode())
+
+
 def _is_folder(node: Node, depth: int | None, shape: Shape) -> bool:
     """Returns whether a node is a map or a list whose entries get their own keys."""
-    is_list = node.kind is LIST and shape.has_numbered_lists
-    if not (node.kind is MAP or is_list) or shape.is_json_at(depth):
+    is_numbered_list = node.kind is LIST and shape.has_numbered_lists
+    if not (node.kind is MAP or is_numbered_list) or shape.is_json_at(depth):
         return False
     # A folder exists only through its keys, so an empty one vanishes. That suits an empty document
     # or numbered list. But an exact import must get them back, so it stores {} or [].
     if not node.value:
-        return not shape.exact and (node.is_document or is_list or depth is None)
+        return not shape.exact and (node.is_document or is_numbered_list or depth is None)
     # An export would take the keys of {"0": a, "1": b} for a list. So that map stays one value.
-    return is_list or not (
+    return is_numbered_list or not (
         shape.exact and depth is not None and is_numbered(node.value, shape.lists)
     )
 

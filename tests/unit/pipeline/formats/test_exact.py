@@ -14,15 +14,15 @@ from hypothesis import strategies as st
 
 from kvnode.client.recipes.nested_data import (
     LIST_FORMS,
-    decode_exact,
-    exact_fault,
+    NestingError,
+    as_text,
     looks_exact,
-    tree_faults,
+    nest,
 )
 from kvnode.pipeline import Files, SourceError, validate
 from kvnode.pipeline.formats.document_writer import encode_document
 from kvnode.pipeline.source.contents import SourceContents
-from tests.support.files.pipeline_sources import pairs, read, write_files
+from tests.support.files.pipeline_sources import entries, pairs, read, write_files
 from tests.unit.client.filled_mirror import filled_mirror
 
 TRAPS = "", "0", "1", "00", "/", "/p/a", "~", "~1", "<<", "=", "False", "no", "1e3", "[]", "{}", '"'
@@ -57,7 +57,9 @@ def test_generated_documents(data: dict, lists: str, json_depth: int | None) -> 
     stored = imported(json.dumps(data).encode(), "json")
     assert typed(filled_mirror("/p/", pairs(stored)).nested(lists=lists, exact=True)) == typed(data)
     for format, parse in {"json": json.loads, "yaml": yaml.safe_load}.items():
-        exported = encode_document(pairs(stored).items(), b"/p/", format, lists, exact=True)
+        exported = encode_document(
+            entries(pairs(stored).items()), b"/p/", format, lists, exact=True
+        )
         assert typed(parse(exported)) == typed(data)
         assert pairs(imported(exported, format)) == pairs(stored)
 
@@ -80,7 +82,8 @@ def test_a_type_that_would_be_lost_is_refused(tmp_path: Path, value: str) -> Non
 )
 def test_a_value_that_is_not_json_is_text(text: str) -> None:
     assert filled_mirror("", {"a": text}).nested(exact=True) == {"a": text}
-    assert decode_exact(b"~1/", b"~1/a~1b", text.encode()) == (b"~1/a/b", text.encode())
+    [entry] = entries([(b"~1/a~1b", text.encode())])
+    assert as_text(b"~1/", entry, exact=True) == (b"~1/a/b", text.encode())
 
 
 def test_a_name_that_is_not_escaped() -> None:
@@ -93,7 +96,7 @@ def test_a_name_that_is_not_escaped() -> None:
     [(b'"a" b', True), (b'b "a" 1 c', True), (b'"a" b c', False), (b"1 2", False)],
 )
 def test_which_values_look_exact(values: bytes, expected: bool) -> None:
-    assert looks_exact((b"key", value) for value in values.split()) == expected
+    assert looks_exact(entries((b"key", value) for value in values.split())) == expected
 
 
 @pytest.mark.parametrize(
@@ -107,5 +110,5 @@ def test_which_values_look_exact(values: bytes, expected: bool) -> None:
 )
 def test_a_source_that_will_not_come_back(tmp_path: Path, files: dict, expected: str) -> None:
     write_files(tmp_path, files)
-    [fault] = tree_faults(pairs(read(Files(tmp_path, exact=True))).items(), b"", exact_fault)
-    assert expected in fault
+    with pytest.raises(NestingError, match=expected):
+        nest(read(Files(tmp_path, exact=True)).records, b"", "json", exact=True)

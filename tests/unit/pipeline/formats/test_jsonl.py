@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvnode.pipeline import SourceError
 from kvnode.pipeline.formats.jsonl import encode_lines
-from tests.support.files.pipeline_sources import DATA, pairs, read_text
+from tests.support.files.pipeline_sources import DATA, entries, pairs, read_text
 
 
 def test_sample() -> None:
@@ -77,5 +77,5 @@ def test_prefix_and_slash_are_not_doubled(name: str) -> None:
 def test_any_record_reads_back(start: bytes, rest: bytes, value: bytes) -> None:
     key = b"/a/" + start + rest
     for prefix in (b"", b"/", b"/a/"):
-        line = encode_lines([(key, value)], prefix)
+        line = encode_lines(entries([(key, value)]), prefix)
         assert pairs(read_text(line, "no-extension", prefix=prefix)) == {key: value}

@@ -1,0 +1,119 @@
+"""The metadata in which an import records what an export could not guess from a key and its value.
+
+The store has only text, so `enabled: no` and `enabled: "no"` both become the value no. A reader
+guesses the type of most values correctly, such as 5432 or true. Those keys have no metadata. The
+others have ASCII, which never holds a value:
+
+    t1 KIND LEVELS [":" RUNS]
+
+KIND is one letter. It holds only while the value is valid for it, and the value is text otherwise.
+So a later put can't turn into markup.
+
+    -  guess the type     b  a boolean, such as no or True      j  JSON
+    t  text               n  a number, such as 1.10 or 0644     x  JSON from an exact import
+    y  binary             z  null, such as ~ or nothing         u  any other value without quotes
+
+LEVELS has a letter for each part of the key between slashes, from the last part backward. So it
+holds for any prefix. The parts that it doesn't reach are names.
+
+    .  a name             /  it continues the previous part     e  a name with ~0 or ~1 as escapes
+    i  a list's item      u  a name without quotes, such as 80
+
+RUNS is for a value in JSON, which has only a string for the no in `[no]`. Among its strings that
+would have a type without quotes, it counts in turn those that had quotes, and those that had none.
+
+For example, `a.io/scrape: no` in the second item of the list jobs is the key jobs/1/a.io/scrape,
+with the metadata t1b/.i
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from functools import lru_cache
+from itertools import groupby
+from typing import NamedTuple
+
+GUESS, TEXT, BINARY, BOOLEAN, NUMBER, NULL, UNQUOTED, JSON, EXACT = "-tybnzujx"
+NAME, CONTINUED, ESCAPED, ITEM, UNQUOTED_NAME = "./eiu"
+_FORMAT = re.compile(rb"t1([-tybnzujx])([./eiu]*)(?::([0-9]{1,9}(?:,[0-9]{1,9})*))?")
+
+_SPELLINGS = re.compile(
+    r"""(|~|null|Null|NULL) | (true|True|TRUE|false|False|FALSE)
+    | ( [-+]? (?=\.?[0-9]) (?:0|[1-9][0-9]*|) (?:\.[0-9]*)? (?:[eE][-+]?[0-9]+)?
+        | 0x[0-9a-fA-F]{1,256} | 0o[0-7]{1,256} )
+    | ((?i: yes|no|on|off ))
+    | ((?i: [-+]? (?: \.inf|\.nan | 0b[01_]+ | 0o[0-7_]+ | 0x[0-9a-f_]+
+        | [0-9][0-9_]* (?::[0-5]?[0-9])* (?:\.[0-9_]* (?:e[-+]?[0-9]+)?)? )))
+    | ( [yYnN=] | :[\w./-]+ | [-+]? (?=[._]*+[0-9]) [0-9_]*+ (?:,[0-9_,]*+)?+ (?:\.[0-9_]*+)?+
+        (?:[eE][-+]?[0-9_]+)? | [0-9]{4}-[0-9][0-9]?-[0-9][0-9]?
+        (?:[Tt\ ]\ *+[0-9][0-9]?:[0-9:.]*[0-9] (?:\ ?Z|\ ?[-+][0-9:]*[0-9])?)? )""",
+    re.VERBOSE | re.ASCII,
+)
+_DECIMAL = re.compile(r"\+?(-?)([0-9]*)(\.[0-9]*)?(.*)")
+
+
+class Spelling(NamedTuple):
+    """What a value without quotes is. `kind` is one of the letters above."""
+
+    kind: str
+    in_yaml_1_2: bool
+    """Whether YAML 1.2 gives it this type. Otherwise only some parsers do: YAML 1.1 reads off as
+    false, Go reads 2027-3-9 as a time, and Ruby reads 80,443 as a number."""
+
+
+_SPELLING_OF_GROUP = (
+    *(Spelling(kind, in_yaml_1_2=True) for kind in (TEXT, NULL, BOOLEAN, NUMBER)),
+    *(Spelling(kind, in_yaml_1_2=False) for kind in (BOOLEAN, NUMBER, UNQUOTED)),
+)
+
+
+def spelling_of(text: str) -> Spelling:
+    """Returns what `text` is if it stands in YAML without quotes."""
+    match = _SPELLINGS.fullmatch(text)
+    return _SPELLING_OF_GROUP[match.lastindex or 0 if match else 0]
+
+
+def json_number(text: str) -> str:
+    """Returns the JSON for a number of YAML 1.2. It keeps the digits of a decimal one."""
+    if text.startswith(("0x", "0o")):
+        return str(int(text, 0))
+    sign, whole, fraction, exponent = _DECIMAL.findall(text)[0]
+    return f"{sign}{whole or 0}{'.0' if fraction == '.' else fraction}{exponent}"
+
+
+class KeyType(NamedTuple):
+    """Decoded metadata. The defaults stand for a key without any."""
+
+    kind: str = GUESS
+    levels: str = ""
+    runs: tuple[int, ...] = ()
+
+    def encode(self) -> bytes:
+        """Returns the metadata, or b"" if none is needed."""
+        levels = self.levels.rstrip(NAME)
+        if self.kind == GUESS and not levels:
+            return b""
+        runs = f":{','.join(map(str, self.runs))}" if self.runs else ""
+        return f"t1{self.kind}{levels}{runs}".encode()
+
+    @property
+    def needs_metadata(self) -> bool:
+        """Whether a reader needs the metadata, even if it repeats the import's flags."""
+        has_plain_names = not self.levels.strip(NAME + ESCAPED + ITEM)
+        return self.kind not in (GUESS, EXACT) or not has_plain_names or bool(self.runs)
+
+
+@lru_cache(maxsize=1024)
+def key_type(metadata: bytes) -> KeyType:
+    """Decodes a key's metadata. That of another program counts as none."""
+    if not (match := _FORMAT.fullmatch(metadata)):
+        return KeyType()
+    runs = tuple(map(int, match[3].split(b","))) if match[3] else ()
+    return KeyType(match[1].decode(), match[2].decode(), runs)
+
+
+def runs_of(are_unquoted: Iterable[bool]) -> tuple[int, ...]:
+    """Returns RUNS for the strings of a value. It is empty if all had quotes."""
+    runs = [len([*run]) for _, run in groupby([False, *are_unquoted])]
+    return (runs[0] - 1, *runs[1:]) if runs[1:] else ()

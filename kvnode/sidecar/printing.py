@@ -1,0 +1,43 @@
+"""Spells a template's values for the rendered file.
+
+Python's spelling, such as True, None or ['a'], is valid in hardly any file of settings. So values
+other than text are printed as JSON, and those without a spelling are an error.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, MappingView
+from typing import Any
+
+from jinja2 import Undefined
+
+from kvnode.sidecar.conversions import UnfitValueError
+
+
+def to_json(value: object, indent: int | None = None) -> str:
+    """Unlike Jinja2's filter, it keeps the order of names, and has no escapes for HTML."""
+    return json.dumps(value, ensure_ascii=False, allow_nan=False, indent=indent, default=_items)
+
+
+def _items(value: Any) -> list[Any]:
+    if isinstance(value, MappingView | range | Undefined):  # the last raises its own error
+        return [*value]  # type: ignore[misc]
+    if isinstance(value, Iterable):
+        raise UnfitValueError("a generator can't be printed; add `| list` or `| join`")
+    raise UnfitValueError(
+        "a function can't be printed; call it" if callable(value) else "the value can't be printed"
+    )
+
+
+def printed(value: object) -> str:
+    """Returns the text for `{{ value }}`. Errors: UnfitValueError."""
+    if isinstance(value, str | Undefined):
+        return str(value)
+    if value is None:
+        raise UnfitValueError("null can't be printed; use `| tojson`, or test it with `is none`")
+    return to_json(value)
+
+
+PRINTING = {"tojson": to_json, "string": printed}
+"""The filters that replace Jinja2's."""
