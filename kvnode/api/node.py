@@ -86,7 +86,6 @@ class MemberStatus:
     quorum_full: bool = False
     """This member refuses writes, because too many other members are short of space."""
     learner: bool = False
-    auth_revision: int = 1
     quarantine: str = ""
     """Why this member's database is being replaced. Empty if the member is not in quarantine."""
     downgrade: str = ""

@@ -363,7 +363,9 @@ cdef Status make_position(
     cdef EntryPosition moved
     cdef IndexEntry occupant
     cdef TrieLink link
-    cdef Status rc = follow_links(txn, key, position, &link.node, &occupant, added=1, checked=checked)
+    cdef Status rc = follow_links(
+        txn, key, position, &link.node, &occupant, added=1, checked=checked
+    )
     # STATUS_NOT_FOUND means that the position is free.
     if rc != STATUS_OK:
         return STATUS_OK if rc == STATUS_NOT_FOUND else rc

@@ -60,7 +60,7 @@ def flatten(
     """
     result = Flattened()
     add_record = result.records.append
-    is_exact = shape.exact
+    is_exact = bool(shape.exact)
 
     def add_entries(parent: Node, folder: bytes, depth: int | None, above: str) -> None:
         """`depth` is that of `parent` in its document. It is None for the folders above.
