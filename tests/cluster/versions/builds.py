@@ -19,9 +19,9 @@ from tests.support.plugins.skips import need_programs
 from tests.support.servers.node import CLI
 from tests.support.servers.process import Server
 
-PREVIOUS_VERSION = "0.7.0"
+PREVIOUS_VERSION = "0.8.0"
 """The only version from which a rolling upgrade is supported."""
-PREVIOUS_COMMIT = "dc59d03c"
+PREVIOUS_COMMIT = "07302e29"
 SomeServer = TypeVar("SomeServer", bound=Server)
 
 

@@ -130,7 +130,7 @@ def test_documents_and_hints_use_flags_that_exist() -> None:
         for path in ROOT.glob(pattern):
             for name, rest in re.findall(rf"kvnode ({names})( [^`|\n]*)", path.read_text()):
                 known = {"--help", *by_spelling([*OWN[name].flags, *OWN[name].shared])}
-                used = re.findall(r"--[a-z-]+", rest.partition(" -- ")[0])
+                used = re.findall(r"--[a-z0-9-]+", rest.partition(" -- ")[0])
                 wrong += [(path.name, name, flag) for flag in used if flag not in known]
     assert wrong == []
 
