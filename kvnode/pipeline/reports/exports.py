@@ -8,6 +8,7 @@ Only env and properties change names, into those that programs expect.
 from __future__ import annotations
 
 import os
+import re
 import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
@@ -157,7 +158,9 @@ def _encode_settings(
         data = properties_files.encode_properties(records, prefix, exact)
     else:
         data = document_writer.encode_document(records, prefix, format, lists, exact)
-    if faults := parse_alone(data, format, "").invalid:
+    # The parser of env files is slow, and can't misread a line without quotes.
+    doubtful = re.sub(rb"(?m)^[\w=:,./-]+\n", b"", data) if format == "env" else data
+    if faults := parse_alone(doubtful, format, "").invalid:
         heading = "an import could not read this export; export JSONL, or --exclude the key"
         raise PipelineError(f"{heading}\n{one_line(faults[0].reason)}")
     return data

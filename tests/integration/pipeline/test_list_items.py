@@ -16,7 +16,8 @@ TWO = {"/p/admins/0": "ann", "/p/admins/1": "bob"}
 
 
 def shorten(store: StoreUnderTest, text: str = "admins: [ann, bob]") -> None:
-    store.put(THREE)
+    write_files(".", {"a.yml": "admins: [ann, bob, eve]"})
+    store.run(f"import {FLAGS}")
     write_files(".", {"a.yml": text})
 
 

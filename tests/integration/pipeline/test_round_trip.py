@@ -31,7 +31,7 @@ def test_a_template_knows_each_null(store: StoreUnderTest, text: str) -> None:
         Path("t.j2").write_text(f"{{{{ 1 if key('a') {test} else 2 }}}}")
         assert "`| fromjson`" in store.run("render t.j2 - --prefix /p", 1)
     Path("t.j2").write_text("{{ key('a') | fromjson is none }} {{ not key('b') | fromjson }}")
-    assert store.run("render t.j2 - --prefix /p") == "True True"
+    assert store.run("render t.j2 - --prefix /p") == "true true"
 
 
 @pytest.mark.smoke
@@ -52,5 +52,5 @@ def test_an_exact_round_trip(store: StoreUnderTest) -> None:
     assert store.run("export --prefix /p/~01 --exact --format env").endswith("\nA_B=1\n")
     store.put({"/p/web/host": "secret"})
     assert '"host": "secret"' in store.run("export --prefix /p --exact --format json")
-    assert "add --exact" in store.run("export --prefix /p --format json")
+    assert ("add --exact" in store.run("export --prefix /p --format json")) == store.is_etcd
     assert "--empty-map" in store.refused("import c --prefix /p --empty-map x", 128)

@@ -189,7 +189,7 @@ def test_an_export_gives_lists_back(store: StoreUnderTest, format: str) -> None:
     store.run(f"export -o out.{format}")
     assert yaml.safe_load(Path(f"out.{format}").read_text()).items() >= (lists | texts).items()
     store.run(f"diff out.{format}")
-    write_files(".", {"a.yml": "l: [a, [b], c, d, e, f, g, h, i, j, k]\nm: {1: a}"})
+    write_files(".", {"a.yml": "l: [a, [b], c, d, e, f, g, h, i, j, k]\nm: {'1': a}"})
     store.run("import a.yml --prefix /p/ --lists numbered")
     store.run(f"export --prefix /p/ --lists numbered -o out.{format}")
     assert yaml.safe_load(Path(f"out.{format}").read_text()) == {

@@ -68,8 +68,8 @@ def as_parsers_read(text: str) -> tuple[str, str]:
 
     def typed(data: object) -> str:
         if isinstance(data, dict):
-            return str(sorted((repr(name), typed(value)) for name, value in data.items()))
-        return str([*map(typed, data)]) if isinstance(data, list) else repr(data)
+            return "{" + ",".join(sorted(f"{name!r}:{typed(data[name])}" for name in data)) + "}"
+        return f"[{','.join(map(typed, data))}]" if isinstance(data, list) else repr(data)
 
     return typed(yaml.load(text, Yaml11)), typed(yaml.load(text, Yaml12))
 
@@ -252,7 +252,7 @@ def test_generated_documents_come_back(
             assert as_parsers_read(exported(client, prefix)) == as_parsers_read(text), text
 
 
-@pytest.mark.slow(seconds=120)
+@pytest.mark.slow(seconds=30)
 @on_one_store
 def test_the_manifests_of_kube_prometheus_come_back(store: StoreUnderTest) -> None:
     with tarfile.open(DATA / "kube-prometheus.tar.xz") as archive:
