@@ -107,6 +107,8 @@ def _execute(command: list[str], held: Lock, grace_seconds: float) -> None:
                 channel.sendall(UPDATE.pack(held_until, received))
 
     variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.revision)}
+    lock_guard.adopt_orphans()
+    unrelated = lock_guard.child_pids()  # such as the `tee` of a shell's >(tee log)
     channel, other_end = socket.socketpair()
     with channel:
         update()
@@ -114,7 +116,7 @@ def _execute(command: list[str], held: Lock, grace_seconds: float) -> None:
             signal.signal(forwarded, update)
         with other_end:
             arguments = str(other_end.fileno()), str(grace_seconds), *command
-            guard = subprocess.Popen(
+            watchdog = subprocess.Popen(
                 [*PYTHON, "-P", "-m", lock_guard.__name__, *arguments],
                 env=os.environ | variables,
                 pass_fds=[other_end.fileno()],
@@ -124,8 +126,9 @@ def _execute(command: list[str], held: Lock, grace_seconds: float) -> None:
         result = b""
         with suppress(ConnectionError):
             result = channel.recv(RESULT.size, socket.MSG_WAITALL)
-    guard.wait()
+    watchdog.wait()
     if not result:
+        lock_guard.kill_orphans(spared=unrelated)
         raise Fault("the command was killed, because the process that guards it has died")
     errno, status, was_lost = RESULT.unpack(result)
     if errno:

@@ -5,6 +5,12 @@ with its parent, but not the programs that a script has started. So this *guard*
 and adopts its orphans. All of them stay in `lock`'s process group, so the terminal and job control
 work as usual. Only Linux lets a process adopt orphans. Elsewhere it guards just the command.
 
+A signal to that group may kill or stop the guard, and miss a program in another group. So the
+guard's parent is a *watchdog* in a session of its own. The guard itself must stay in the group, to
+see which signals have reached the command already.
+
+    lock -> watchdog -> guard -> command
+
     python -m kvnode.cli.etcdctl.lock_guard DESCRIPTOR GRACE_SECONDS COMMAND...
 
 Over the socket DESCRIPTOR, `lock` sends an UPDATE before the start, at short intervals, and for
@@ -15,6 +21,8 @@ Invariants:
      grace period. After that period, all its processes get SIGKILL.
   2. If the command ends after a signal, its orphans get SIGTERM, and the guard waits for them. A
      command that ends by itself may leave a daemon behind.
+  3. If the guard dies, the watchdog gives SIGKILL to all the command's processes. If both die,
+     `lock` does that before it releases the lock.
 """
 
 from __future__ import annotations
@@ -28,7 +36,7 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from contextlib import suppress
 
 from kvnode.base.system.system_calls import PR_SET_CHILD_SUBREAPER, PR_SET_PDEATHSIG, call
@@ -67,7 +75,7 @@ class _Guard:
         signal.set_wakeup_fd(self.wakeup.fileno())
         for number in signal.SIGCHLD, *forwarded_signals():
             signal.signal(number, lambda *_: None)
-        _prctl(PR_SET_CHILD_SUBREAPER, 1)
+        adopt_orphans()
         try:
             self.process = subprocess.Popen(
                 command, preexec_fn=lambda: _prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -125,12 +133,41 @@ class _Guard:
 
     def children(self) -> set[int]:
         """Returns the command and the orphans. Until they are reaped, no pid can be reused."""
-        found = {self.process.pid} if self.status is None else set()
-        for pid in filter(str.isdigit, os.listdir("/proc") if os.path.isdir("/proc") else ()):
-            with suppress(OSError), open(f"/proc/{pid}/status", "rb") as file:
-                if b"\nPPid:\t%d\n" % os.getpid() in file.read():
-                    found.add(int(pid))
-        return found
+        return child_pids() | ({self.process.pid} if self.status is None else set())
+
+
+def adopt_orphans() -> None:
+    """Makes this process the parent of each descendant whose own parent exits."""
+    _prctl(PR_SET_CHILD_SUBREAPER, 1)
+
+
+def child_pids() -> set[int]:
+    """Returns this process's children, or nothing on a system without /proc."""
+    found = set()
+    for pid in filter(str.isdigit, os.listdir("/proc") if os.path.isdir("/proc") else ()):
+        with suppress(OSError), open(f"/proc/{pid}/status", "rb") as file:
+            if b"\nPPid:\t%d\n" % os.getpid() in file.read():
+                found.add(int(pid))
+    return found
+
+
+def kill_orphans(spared: Set[int] = frozenset()) -> None:
+    """Kills and reaps the children that are not `spared`, and then those that it adopts of them."""
+    while orphans := child_pids() - spared:
+        _send(orphans, signal.SIGKILL)
+        for pid in orphans:
+            os.waitpid(pid, 0)
+
+
+def _watch(guard: int) -> None:
+    """Keeps the guard running, and ends the command's processes if it dies."""
+    os.setsid()
+    for number in forwarded_signals():  # a service manager may signal every process
+        signal.signal(number, signal.SIG_IGN)
+    while os.WIFSTOPPED(status := os.waitpid(guard, os.WUNTRACED)[1]):
+        os.kill(guard, signal.SIGCONT)
+    if status:
+        kill_orphans()
 
 
 def _send(pids: Iterable[int], number: int) -> None:
@@ -147,6 +184,11 @@ def _prctl(option: int, value: int) -> None:
 def main() -> None:
     hide_secret_arguments()
     descriptor, grace_seconds, *command = sys.argv[1:]
+    adopt_orphans()
+    if guard := os.fork():
+        os.close(int(descriptor))
+        _watch(guard)
+        return
     with socket.socket(fileno=int(descriptor)) as channel:
         result = _Guard(channel, float(grace_seconds)).run(command)
         with suppress(ConnectionError):  # `lock` may be dead

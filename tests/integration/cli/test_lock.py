@@ -32,6 +32,7 @@ sys.exit(int(input()))
 """Prints its pid and each signal, and exits with the status that it reads."""
 DIRECT = sys.executable, "-c", WORKER
 IN_SCRIPT = "sh", "-c", '"$@"; echo after', "sh", *DIRECT
+IN_OWN_GROUP = "sh", "-c", 'timeout 120 "$@"; echo after', "sh", *DIRECT
 
 
 class Job:
@@ -122,6 +123,28 @@ def test_the_command_ends_without_kvnode(node: Node, command: tuple[str, ...], n
     with running(node, command, ttl=3) as job:
         job.process.send_signal(number)
         wait_until(lambda: not job.is_working(), seconds=30)
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGALRM, signal.SIGSTOP])
+def test_a_signal_to_the_process_group_spares_no_other_group(node: Node, number: int) -> None:
+    with running(node, IN_OWN_GROUP, ttl=3) as job:
+        os.killpg(job.process.pid, number)
+        wait_until(lambda: not job.is_working(), seconds=20)
+
+
+@pytest.mark.parametrize("victims", [(0, 1), (0, 2), (2,), (1, 2)], ids=str)
+def test_the_command_ends_with_its_guard(node: Node, victims: tuple[int, ...]) -> None:
+    with running(node, IN_OWN_GROUP, ttl=10) as job:
+        chain = [job.process.pid]  # lock, the watchdog and the guard
+        for _ in range(2):
+            chain.append(int(subprocess.check_output(["pgrep", "-P", str(chain[-1])])))
+        for victim in victims:
+            os.kill(chain[victim], signal.SIGKILL)
+        if 0 in victims:
+            wait_until(lambda: not job.is_working(), seconds=20)
+        else:
+            assert job.process.wait(SECONDS_MAX) == 1
+            assert not job.is_working() and not job.is_locked()
 
 
 def test_a_command_that_ignores_the_loss_is_killed(node: Node) -> None:
