@@ -19,8 +19,8 @@ each signal. The guard replies with one RESULT when it is done.
 Invariants:
   1. The command gets SIGTERM once `lock` has died, or the lock is certain to last only for the
      grace period. After that period, all its processes get SIGKILL.
-  2. If the command ends after a signal, its orphans get SIGTERM, and the guard waits for them. A
-     command that ends by itself may leave a daemon behind.
+  2. If the command dies of a signal, or ends after one that asks it to, its orphans get SIGTERM,
+     and the guard waits for them. A command that ends by itself may leave a daemon behind.
   3. If the guard dies, the watchdog gives SIGKILL to all the command's processes. If both die,
      `lock` does that before it releases the lock.
 """
@@ -47,11 +47,12 @@ UPDATE = struct.Struct("dB")
 RESULT = struct.Struct("ii?")
 """The errno of a failed start, the exit status (negative for a signal), and whether it was lost."""
 _KEYBOARD = signal.SIGINT, signal.SIGQUIT
+_STOP_REQUESTS = *_KEYBOARD, signal.SIGTERM, signal.SIGHUP
 
 
 def forwarded_signals() -> list[signal.Signals]:
     """Returns the signals for the command, without those that are ignored, as under nohup."""
-    numbers = *_KEYBOARD, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2
+    numbers = *_STOP_REQUESTS, signal.SIGUSR1, signal.SIGUSR2
     return [number for number in numbers if signal.getsignal(number) != signal.SIG_IGN]
 
 
@@ -63,7 +64,7 @@ class _Guard:
         self.kill_at: float | None = None
         """It is set once the lock is lost."""
         self.status: int | None = None
-        self.was_signalled = False
+        self.was_asked_to_stop = False
         self.own_signals, self.wakeup = socket.socketpair()
         self.inputs = [self.own_signals, channel]
         self.keystrokes: list[int] = []
@@ -103,7 +104,7 @@ class _Guard:
         ready, _, _ = select.select(self.inputs, [], [], seconds)
         with suppress(BlockingIOError):
             for number in self.own_signals.recv(4096, socket.MSG_DONTWAIT):
-                self.was_signalled |= number != signal.SIGCHLD
+                self.was_asked_to_stop |= number in _STOP_REQUESTS
                 if number in _KEYBOARD:
                     self.keystrokes.append(number)
         if self.channel not in ready:
@@ -117,7 +118,7 @@ class _Guard:
         if number in self.keystrokes:
             self.keystrokes.remove(number)
         elif number:
-            self.was_signalled = True
+            self.was_asked_to_stop |= number in _STOP_REQUESTS
             _send([self.process.pid] if self.status is None else self.children(), number)
 
     def reap(self) -> bool:
@@ -128,7 +129,7 @@ class _Guard:
                     self.status = self.process.returncode = os.waitstatus_to_exitcode(ended[1])
         except ChildProcessError:
             return False
-        is_stopping = self.was_signalled or self.kill_at is not None
+        is_stopping = self.was_asked_to_stop or self.kill_at is not None
         return self.status is None or self.status < 0 or is_stopping
 
     def children(self) -> set[int]:

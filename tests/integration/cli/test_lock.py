@@ -168,6 +168,14 @@ def test_a_command_that_ends_by_itself_may_leave_a_daemon(node: Node) -> None:
         assert job.is_working() and not job.is_locked()
 
 
+def test_a_reload_does_not_end_the_daemon(node: Node) -> None:
+    script = "trap 'exit 0' USR1; sleep 600 & echo $!; wait"
+    with running(node, ("sh", "-c", script)) as job:
+        job.process.send_signal(signal.SIGUSR1)
+        assert job.process.wait(SECONDS_MAX) == 0
+        assert job.is_working()
+
+
 def test_a_command_that_cannot_start(node: Node, bare: Run) -> None:
     done = subprocess.run(
         [*KVNODE, "lock", "--endpoints", node.endpoint, "missing", "--", "/no/such"],
