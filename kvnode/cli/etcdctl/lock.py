@@ -115,11 +115,12 @@ def _execute(command: list[str], held: Lock, grace_seconds: float) -> None:
         for forwarded in forwarded_signals():
             signal.signal(forwarded, update)
         with other_end:
+            other_end.set_inheritable(True)
             arguments = str(other_end.fileno()), str(grace_seconds), *command
             watchdog = subprocess.Popen(
                 [*PYTHON, "-P", "-m", lock_guard.__name__, *arguments],
                 env=os.environ | variables,
-                pass_fds=[other_end.fileno()],
+                close_fds=False,  # the command may read a shell's <(...)
             )
         while not select.select([channel], [], [], _UPDATE_SECONDS)[0]:
             update()

@@ -79,7 +79,9 @@ class _Guard:
         adopt_orphans()
         try:
             self.process = subprocess.Popen(
-                command, preexec_fn=lambda: _prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+                command,
+                close_fds=False,
+                preexec_fn=lambda: _prctl(PR_SET_PDEATHSIG, signal.SIGKILL),
             )
         except OSError as error:
             return RESULT.pack(error.errno, 0, False)
@@ -191,6 +193,7 @@ def main() -> None:
         _watch(guard)
         return
     with socket.socket(fileno=int(descriptor)) as channel:
+        channel.set_inheritable(False)
         result = _Guard(channel, float(grace_seconds)).run(command)
         with suppress(ConnectionError):  # `lock` may be dead
             channel.sendall(result)

@@ -184,3 +184,10 @@ def test_a_command_that_cannot_start(node: Node, bare: Run) -> None:
     )
     assert (done.returncode, done.stderr) == (6, "Error: /no/such: No such file or directory\n")
     assert bare("get", "--endpoints", node.endpoint, "--prefix", "missing").out == b""
+
+
+def test_the_command_inherits_only_the_callers_descriptors(node: Node) -> None:
+    lock = *KVNODE, "lock", "--endpoints", node.endpoint, "descriptors", "--"
+    script = "sh", "-c", '"$@" ls /proc/self/fd 7</dev/null', "sh"
+    locked, direct = (subprocess.check_output([*script, *start]) for start in (lock, ()))
+    assert locked == direct and b"7" in locked
