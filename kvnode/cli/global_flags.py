@@ -19,7 +19,7 @@ from kvnode.cli.fault import EXIT_ARGS, DiscoveryError, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, choice, command, parse_switch, switch
 from kvnode.cli.output.responses import FORMATS, Output, SimpleOutput
 from kvnode.cli.output.stdio import report
-from kvnode.cli.secrets import CREDENTIALS, variable
+from kvnode.cli.secrets import CREDENTIALS, is_login_withheld, variable
 
 if TYPE_CHECKING:
     from kvnode.client.client import Client
@@ -129,13 +129,23 @@ client_command = partial(command, shared=GLOBAL)
 def setting(args: Args, name: str, default: Any = None) -> Any:
     """Looks up a global flag on the command line, then in the environment, then in the context."""
     value, is_saved = _look_up(args, name)
-    if is_saved and name in _FOR_OWN_ENDPOINTS and not _reaches_saved_cluster(args):
+    if is_saved and (reason := _why_not_sent(args, name)):
         args.failure_notes.add(
-            f"Note: the credentials of context {_context_name(args)} were not sent, because they "
-            "are saved for other endpoints"
+            f"Note: the credentials of context {_context_name(args)} were not sent, because "
+            + reason
         )
         return default
     return default if value is None else value
+
+
+def _why_not_sent(args: Args, name: str) -> str:
+    """Returns why a context's value for a flag does not apply, or "" if it does."""
+    if name in _FOR_OWN_ENDPOINTS and not _reaches_saved_cluster(args):
+        return "they are saved for other endpoints"
+    # The variables have overridden the context, whose user may have more rights.
+    if name in CREDENTIALS and not args.context and is_login_withheld():
+        return "the kvnode command that started this one had its own; to use them, pass --context"
+    return ""
 
 
 def _look_up(args: Args, name: str) -> tuple[Any, bool]:

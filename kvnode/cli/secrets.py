@@ -9,13 +9,15 @@ from contextlib import contextmanager
 
 from kvnode.base.text.log_text import hide_flag_values, hide_passwords
 
-CREDENTIALS = "user", "password", "auth_jwt_token", "cert", "key", "curve_key", "identity"
+_LOGIN = "user", "password", "auth_jwt_token", "cert", "key", "curve_key"
+CREDENTIALS = *_LOGIN, "identity"
 """The flags that prove who the user is. A name for --user may be followed by its password."""
 _SECRET_FLAGS = (
     "user", "password", "auth-jwt-token", "token", "new-user-password", "source-user",
     "dest-user", "dest-password",
 )  # fmt: skip
 _PREFIXES = "KVNODE_", "ETCDCTL_"
+_LOGIN_WITHHELD = "_KVNODE_LOGIN_WITHHELD"
 
 _withheld: dict[str, str] = {}
 
@@ -26,15 +28,25 @@ def variable(flag: str) -> str | None:
     return next(filter(None, (os.getenv(name) or _withheld.get(name) for name in names)), None)
 
 
+def is_login_withheld() -> bool:
+    """Whether a kvnode command has kept its login from this one, which has got no other."""
+    return _LOGIN_WITHHELD in os.environ and not any(map(variable, _LOGIN))
+
+
 @contextmanager
 def withholding_credentials() -> Iterator[None]:
     """Takes the variables of CREDENTIALS out of the environment. Only `variable` finds them."""
     names = (prefix + flag.upper() for prefix in _PREFIXES for flag in CREDENTIALS)
     taken = {name: os.environ.pop(name) for name in names if name in os.environ}
     _withheld.update(taken)
+    must_mark = any(map(variable, _LOGIN)) and _LOGIN_WITHHELD not in os.environ
+    if must_mark:
+        os.environ[_LOGIN_WITHHELD] = "1"
     try:
         yield
     finally:
+        if must_mark:
+            del os.environ[_LOGIN_WITHHELD]
         os.environ.update(taken)
         for name in taken:
             del _withheld[name]

@@ -6,6 +6,7 @@ import os
 import re
 import shlex
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -48,6 +49,34 @@ def test_no_program_inherits_credentials(node: Node, tmp_path: Path, line: str) 
             process.terminate()
     assert "s3cret" not in seen
     assert {f"{name}={value}" for name, value in kept.items()} <= set(seen.splitlines())
+
+
+def test_a_withheld_login_is_not_replaced_by_the_contexts(tmp_path: Path) -> None:
+    folder = tmp_path / "kvnode"
+    (folder / "contexts").mkdir(parents=True)
+    (folder / "contexts/admin").write_text("user=root:secret\n")
+    (folder / "context").write_text("admin")
+    script = """
+import os, sys
+from kvnode.cli.catalog import load
+from kvnode.cli.global_flags import setting
+from kvnode.cli.secrets import withholding_credentials
+with withholding_credentials():
+    args = load("get").parse("get", [])
+    args.failure_notes = set()
+    print(setting(args, "user"), flush=True)
+    if len(sys.argv) > 1:
+        os.execv(sys.executable, sys.orig_argv[:3])
+"""
+
+    def users_of_parent_and_child(**variables: str) -> list[str]:
+        environment = {"XDG_CONFIG_HOME": str(tmp_path), **variables}
+        command = sys.executable, "-c", script, "parent"
+        return subprocess.check_output(command, env=environment, text=True).split()
+
+    assert users_of_parent_and_child(KVNODE_USER="shop") == ["shop", "None"]
+    assert users_of_parent_and_child(ETCDCTL_AUTH_JWT_TOKEN="t")[1] == "None"
+    assert users_of_parent_and_child(KVNODE_USER="", KVNODE_IDENTITY="k") == ["root:secret"] * 2
 
 
 @pytest.mark.parametrize(
