@@ -168,6 +168,10 @@ def _saved_flags(args: Args) -> dict[str, str]:
     return read_context(name) if name else {}
 
 
+def _saves_cluster(args: Args) -> bool:
+    return any(map(_saved_flags(args).get, ("endpoints", "discovery_srv")))
+
+
 def _reaches_saved_cluster(args: Args) -> bool:
     """Returns whether all endpoints are among the context's, with the same scheme.
 
@@ -182,10 +186,9 @@ def _reaches_saved_cluster(args: Args) -> bool:
         listed = filter(None, map(str.strip, (flag("endpoints") or DEFAULT_ENDPOINT).split(",")))
         return canonical_urls(with_scheme(url, _wants_tls(args)) for url in listed)
 
-    saved = _saved_flags(args)
-    if args.context and not (saved.get("endpoints") or saved.get("discovery_srv")):
+    if args.context and not _saves_cluster(args):
         return True
-    return addresses(partial(setting, args)) <= addresses(saved.get)
+    return addresses(partial(setting, args)) <= addresses(_saved_flags(args).get)
 
 
 def with_endpoints(args: Args, text: str) -> Args:
@@ -247,14 +250,15 @@ def endpoints(args: Args) -> list[str]:
     """Returns --endpoints as they were typed, or the endpoints found through --discovery-srv.
 
     Errors: Fault if there are none, if one contains a password, or if a variable contradicts
-    --context. UnavailableError if DNS does not respond, or lists no member.
+    --context or KVNODE_CONTEXT. UnavailableError if DNS does not respond, or lists no member.
     """
     from kvnode.client.endpoints import discover, refuse_logins
 
     is_typed = args.endpoints is not None or args.discovery_srv is not None
-    if args.context and not is_typed and not _reaches_saved_cluster(args):
+    selected = args.context or variable("context")
+    if selected and not is_typed and _saves_cluster(args) and not _reaches_saved_cluster(args):
         raise Fault(
-            f"--context {args.context} and a variable name different clusters",
+            f"context {selected} and a variable name different clusters",
             EXIT_ARGS,
             "unset the KVNODE_* or ETCDCTL_* variable for ENDPOINTS or DISCOVERY_SRV",
         )

@@ -107,6 +107,19 @@ def test_a_variable_redirects_no_context(
     with pytest.raises(Fault, match="different clusters"):
         endpoints(parse("--context=prod"))
     assert endpoints(parse("--context=prod --endpoints=a:1")) == ["a:1"]
+    monkeypatch.setenv("KVNODE_CONTEXT", "prod")
+    with pytest.raises(Fault, match="different clusters"):
+        endpoints(parse(""))
+    assert endpoints(parse("--endpoints=a:1")) == ["a:1"]
+
+
+def test_a_context_without_endpoints_contradicts_no_variable(
+    save: Callable[..., None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    save(*LOGIN)
+    monkeypatch.setenv("KVNODE_CONTEXT", "prod")
+    monkeypatch.setenv("KVNODE_ENDPOINTS", "other:1")
+    assert endpoints(parse("")) == ["other:1"] and not sent(parse(""))
 
 
 def test_withheld_credentials_still_select_tls(save: Callable[..., None]) -> None:
