@@ -26,8 +26,15 @@ _REMOTE = r"""(?ix)
 def require_local(path: str, alternative: str) -> None:
     """Refuses a path that looks remote, because a copy that is meant to be there would stay here.
 
+    It also refuses "-", and a "~" that no shell has expanded, as in --archive=~/backups.
     `alternative` is the advice for a user who meant another machine. Errors: ArgumentError.
     """
+    if re.fullmatch("-|~|~[^/]*/.*", path):
+        meant = "standard output" if path == "-" else "a home directory"
+        raise ArgumentError(
+            f"{hide_passwords(path)} does not stand for {meant} here: give a full path. For that "
+            f"very name, write ./{hide_passwords(path)}"
+        )
     if re.match(_REMOTE, re.sub(_TIME_OF_DAY, "", path)):
         raise ArgumentError(
             f"{hide_passwords(path)} looks remote: {alternative}. For a local path, begin with ./ "

@@ -73,6 +73,17 @@ def test_a_snapshot_is_saved_only_to_a_local_file(
     assert "looks remote" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("place", ["~", "~/backups", "~ann/backups", "-"])
+def test_what_only_a_shell_or_a_pipe_would_understand_is_refused(
+    place: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(ArgumentError, match=f"write ./{place}"):
+        open_storage(place)
+    assert run(["snapshot", "save", place, "--data-dir=data"]) != 0
+    assert f"write ./{place}" in capsys.readouterr().err
+    assert open_storage(f"./{place}").location == os.path.abspath(place)
+
+
 @pytest.mark.parametrize(
     "place", ["backups", "./s3:backups", "a/s3:b", "a//b", "s3", "at-2027-01-05T03:00:00+01:00"]
 )
