@@ -248,7 +248,7 @@ def exec_command(args: Args) -> None:
     The key /shop/db/host becomes DB_HOST. The program replaces this process, so it gets its signals
     and sets its exit status. All prefixes are read at the same revision.
     """
-    if not args.positional:
+    if not args.positional or args.dash != 0:  # without --, its flags would be taken for ours
         raise Fault("exec takes the command to run, after --", EXIT_ARGS)
     prefixes = [as_folder(text) for text in _prefix_flag(args).split(_PREFIX_SEPARATOR.encode())]
     if len(prefixes) > 1 and not all(prefixes):
