@@ -141,8 +141,11 @@ def choose(
     lineage = next(lineage for lineage in candidates if point.snapshot in lineage.backups)
     if time_ms is None and not revision:
         _refuse_if_not_newest(point, lineage, lineages)
-    if point.window and name not in backups and not keys_only:
-        _refuse_if_users_are_unknown(point, point.window, time_ms, lineages)
+    if name not in backups and not keys_only:
+        if point.window:
+            _refuse_if_users_are_unknown(point, point.window, time_ms, lineages)
+        else:
+            _refuse_if_later_backup_is_unreadable(point, lineage, lineages)
     point.keys_only = keys_only
     if lineage.is_retired:
         point.warn(f"this state is from lineage {lineage.name}, which is retired")
@@ -198,6 +201,20 @@ def _refuse_if_not_newest(point: RestorePoint, lineage: Lineage, lineages: Linea
     for backup in rivals:
         if _may_follow(backup, point.revision, point.snapshot, lineages, lineage.last):
             raise _refusal(backup, "seems to be the newest", advice)
+
+
+def _refuse_if_later_backup_is_unreadable(
+    point: RestorePoint, lineage: Lineage, lineages: Lineages
+) -> None:
+    """Refuses if the backup after the chosen one is unreadable. It may hold the revision too."""
+    snapshot = point.snapshot
+    later = lineage.backups[lineage.backups.index(snapshot) + 1 :]
+    last = later[0].revision if later else lineage.last
+    unreadable = [backup for backup in lineage.plain_backups if not backup.is_readable]
+    for backup in unreadable + _without_lineage(lineages):
+        if _may_follow(backup, snapshot.revision, snapshot, lineages, last):
+            advice = _for_older_users(snapshot, point.revision)
+            raise _refusal(backup, "may have newer users or roles", advice)
 
 
 def _refuse_if_users_are_unknown(
@@ -309,7 +326,7 @@ def _at_revision(lineages: list[Lineage], revision: int) -> RestorePoint:
     lineage = only_lineage(candidates, f"have revision {revision}")
     if recovery_windows := covering(lineage):
         return _point_in(recovery_windows[0], revision)
-    return RestorePoint(holding(lineage)[0], revision)
+    return RestorePoint(holding(lineage)[-1], revision)  # it has the newest users and roles
 
 
 def _newest(lineage: Lineage) -> RestorePoint:
