@@ -283,7 +283,7 @@ def _check_successor(timeline: Timeline, snapshot: Backup) -> None:
     except CorruptionError as error:
         raise CorruptionError(
             f"the backups before {snapshot.name} stay, because it is corrupt ({error}); to discard"
-            f" it, remove {snapshot.name}.json"
+            f" it, remove {snapshot.name}.json and its folder"
         ) from None
 
 

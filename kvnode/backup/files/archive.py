@@ -6,13 +6,15 @@ without a break is a *timeline*.
 
     2026-12-21T020000Z-9f3a/00000-<SHA-256>.zst    a part: PART_BYTES of the snapshot, packed
                             00001-<SHA-256>.zst    by backup/files/compressed_files
+                            complete               an empty file: the manifest has been written
     2026-12-21T020000Z-9f3a.json                   the manifest, which lists the parts in order
 
 `cat 2026-12-21T020000Z-9f3a/* | zstd -d` gives the snapshot, in etcd's format.
 
 Invariants:
   1. The manifest is written after all parts have been read back and verified, and is removed before
-     them. A folder without a manifest is an interrupted or running backup.
+     them. `complete` is written after the manifest, and removed before it. So a folder with neither
+     is an interrupted or running backup, and one with only `complete` has lost its manifest.
   2. The parts of an unfinished backup may be copied, but are not removed until they are a day old.
      So concurrent runs don't interfere, and a retry does not upload unchanged parts again,
      unless they are encrypted, which gives other bytes each time.
@@ -21,7 +23,7 @@ Invariants:
      in there.
   5. A manifest of another format stops every command. Otherwise a restore would take an older
      backup for the newest, and pruning would remove what that manifest needs.
-  6. A manifest that is corrupt or in cold storage is listed, and its backup is never pruned.
+  6. A backup whose manifest is corrupt, lost or in cold storage is listed, and never pruned.
 """
 
 from __future__ import annotations
@@ -48,6 +50,7 @@ FORMAT = 2
 PART_BYTES = 8 * MIB
 ABANDONED_SECONDS = 86_400.0
 _MANIFEST = ".json"
+_COMPLETE = "complete"
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z-[0-9a-f]{4}")
 TIMELINE = re.compile(r"[0-9]{4,18}-[0-9a-f]{1,16}")
 _CLUSTER = re.compile("[0-9a-f]{1,16}")
@@ -102,8 +105,11 @@ class Backup:
     def require_readable(self) -> None:
         """Errors: CorruptionError or ColdStorageError, unless `is_readable`."""
         if self.has_corrupted_manifest:
+            fault = "missing" if isinstance(self, LostBackup) else "invalid"
             raise CorruptionError(
-                "the manifest is invalid; take a new backup, and then remove it", self.manifest_path
+                f"the manifest is {fault}; take a new backup, and then remove this one with its "
+                "folder",
+                self.manifest_path,
             )
         if not self.is_readable:
             raise ColdStorageError(self.manifest_path)
@@ -123,6 +129,10 @@ class Backup:
 
 class ColdBackup(Backup):
     """A backup whose manifest is in cold storage."""
+
+
+class LostBackup(Backup):
+    """A complete backup whose manifest is missing. That counts as corruption."""
 
 
 def time_in_names(taken: int) -> str:
@@ -197,18 +207,23 @@ class Archive:
         Errors: CallerError if a manifest has another format.
         """
         backups = []
-        for file in sorted(self.storage.listing().files):
-            name = file.removesuffix(_MANIFEST)
-            if file.endswith(_MANIFEST) and _NAME.fullmatch(name):
-                try:
-                    backups.append(_decode_manifest(name, self.storage.read(file)))
-                except FileNotFoundError:
-                    continue  # removed meanwhile
-                except ColdStorageError:
-                    backups.append(_unreadable(ColdBackup, name))
-                except (ValueError, TypeError, KeyError, RecursionError):
-                    backups.append(_unreadable(Backup, name))
+        listing = self.storage.listing()
+        names = {file.removesuffix(_MANIFEST) for file in listing.files if file.endswith(_MANIFEST)}
+        names.update(filter(self._is_complete, set(listing.folders) - names))
+        for name in sorted(filter(_NAME.fullmatch, names)):
+            try:
+                backups.append(_decode_manifest(name, self.storage.read(name + _MANIFEST)))
+            except FileNotFoundError:
+                if self._is_complete(name):  # otherwise it was removed meanwhile
+                    backups.append(_unreadable(LostBackup, name))
+            except ColdStorageError:
+                backups.append(_unreadable(ColdBackup, name))
+            except (ValueError, TypeError, KeyError, RecursionError):
+                backups.append(_unreadable(Backup, name))
         return sorted(backups, key=lambda backup: backup.number)
+
+    def _is_complete(self, folder: str) -> bool:
+        return bool(_NAME.fullmatch(folder)) and _COMPLETE in self.storage.listing(folder).files
 
     def has_parts(self, backup: Backup) -> bool:
         """Whether all parts of a backup are still there. It does not check their contents."""
@@ -249,6 +264,7 @@ class Archive:
         backup = replace(manifest, name=name, parts=parts, number=number)
         self.verify(backup, progress)
         self.storage.write(name + _MANIFEST, json.dumps(asdict(backup)).encode())
+        self.storage.write(f"{name}/{_COMPLETE}", b"")
         return backup
 
     def _next_number(self, taken: int) -> int:
@@ -319,6 +335,8 @@ class Archive:
         return readable
 
     def remove(self, backup: Backup) -> None:
+        if self._is_complete(backup.name):
+            self.storage.remove([f"{backup.name}/{_COMPLETE}"])
         self.storage.remove([backup.manifest_path])
         self._remove_parts(backup.name)
 
@@ -334,12 +352,14 @@ class Archive:
                 self._remove_parts(folder)
 
     def _unfinished(self) -> list[str]:
-        """Returns the backup folders that have no manifest. Other folders are not ours."""
+        """Returns the backup folders that never got a manifest. Other folders are not ours."""
         listing = self.storage.listing()
         return [
             name
             for name in listing.folders
-            if _NAME.fullmatch(name) and name + _MANIFEST not in listing.files
+            if _NAME.fullmatch(name)
+            and name + _MANIFEST not in listing.files
+            and not self._is_complete(name)
         ]
 
     def _remove_parts(self, name: str) -> None:

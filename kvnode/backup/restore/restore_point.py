@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 
-from kvnode.backup.files.archive import Archive, Backup, time_in_names
+from kvnode.backup.files.archive import Archive, Backup, LostBackup, time_in_names
 from kvnode.backup.files.change_reader import SEE_LIST, NotArchivedError
 from kvnode.backup.files.changes import Changes
 from kvnode.backup.files.records import Outage
@@ -186,7 +186,8 @@ def _without_lineage(lineages: Lineages) -> list[Backup]:
 def _refusal(unreadable: Backup, role: str, advice: str) -> DiskError:
     text = f"backup {unreadable.name} {role}, but its manifest is"
     if unreadable.has_corrupted_manifest:
-        return CorruptionError(f"{text} corrupt; {advice}")
+        fault = "missing" if isinstance(unreadable, LostBackup) else "corrupt"
+        return CorruptionError(f"{text} {fault}; {advice}")
     return DiskError(f"{text} in cold storage; restore it with the bucket's tools, or {advice}")
 
 

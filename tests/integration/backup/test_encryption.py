@@ -88,7 +88,7 @@ def test_the_storage_shows_no_plain_text_and_no_hash_of_it(tmp_path: Path, encry
 def test_corruption_is_found_without_a_key_and_is_not_called_a_wrong_key(tmp_path: Path) -> None:
     backup = add(tmp_path, new_key(tmp_path / "key"))
     archives = reader(tmp_path), reader(tmp_path, tmp_path / "key")
-    for path in sorted((tmp_path / backup.name).iterdir()):
+    for path in sorted((tmp_path / backup.name).glob("0*")):
         data = path.read_bytes()
         for corrupted in (data[:40] + bytes([data[40] ^ 1]) + data[41:], data[:-1], b"", None):
             path.unlink() if corrupted is None else path.write_bytes(corrupted)

@@ -69,7 +69,7 @@ def test_an_interrupted_backup_is_resumed(tmp_path: Path) -> None:
     assert archive.backups() == []
     changed = SNAPSHOT[:-1] + b"x"
     backup = add(archive, changed)
-    assert storage.written == PARTS - 7 + 1  # the extra file is the manifest
+    assert storage.written == PARTS - 7 + 2  # with the manifest and `complete`
     assert b"".join(archive.read(backup)) == changed and archive.backups() == [backup]
     # The first run might still be active, so its leftovers are only removed a day later.
     (left,) = {path.name for path in tmp_path.iterdir() if path.is_dir()} - {backup.name}
@@ -101,7 +101,7 @@ def test_concurrent_backups_are_both_complete(tmp_path: Path) -> None:
 def test_corruption_of_any_file_is_detected(tmp_path: Path) -> None:
     archive = Archive(Folder(str(tmp_path)))
     backup = add(archive)
-    for path in sorted((tmp_path / backup.name).iterdir()):
+    for path in sorted((tmp_path / backup.name).glob("0*")):
         data = path.read_bytes()
         at = random.Random(path.name).randrange(len(data))
         for corrupted in (data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :], data[:at], b"", None):
@@ -217,7 +217,7 @@ def test_nothing_is_removed_through_a_link(tmp_path: Path) -> None:
     (folder / old.name).symlink_to((folder / old.name).rename(tmp_path / "other"))
     (folder / "dangling").symlink_to("nowhere")
     assert keep_last(archive, 1, add(archive, taken=1)) == [old]
-    assert len(list((tmp_path / "other").iterdir())) == PARTS
+    assert len(list((tmp_path / "other").iterdir())) == PARTS + 1
 
 
 def test_a_power_cut_brings_back_no_manifest_without_its_parts(
@@ -232,7 +232,8 @@ def test_a_power_cut_brings_back_no_manifest_without_its_parts(
 
     monkeypatch.setattr(os, "fsync", fsync)
     archive.remove(backup)
-    assert synced == [([backup.name], PARTS), ([], 0)]
+    assert "complete" not in synced[0][0]
+    assert synced[1:] == [([backup.name], PARTS), ([], 0)]
 
 
 def test_a_full_disk_in_the_cluster_does_not_fail_a_stored_backup() -> None:
@@ -259,7 +260,9 @@ def test_a_manifest_that_is_pruned_after_the_listing_is_left_out(tmp_path: Path)
     old, new = add(archive, b"old"), add(archive, b"new", taken=1)
     listing = archive.storage.listing()
     archive.remove(old)
-    archive.storage.listing = lambda: listing
+    archive.storage.listing = lambda folder="": (
+        Folder(str(tmp_path)).listing(folder) if folder else listing
+    )
     assert archive.backups() == [new]
 
 

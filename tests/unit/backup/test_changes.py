@@ -190,7 +190,7 @@ def test_verify_finds_a_timeline_whose_only_manifest_is_gone(
         snapshots[name] = add_snapshot(archive, revision, revision * 1000, name)
         add_file(archive, revision, revision + 1, name)
     assert run(verify) == 0
-    archive.storage.remove([f"{snapshots.pop(timeline).name}.json"])
+    archive.remove(snapshots.pop(timeline))
     assert run(verify) == 1
     assert f"{timeline}: its changes can't be restored" in capfd.readouterr().err
     (other,) = snapshots
