@@ -47,9 +47,9 @@ from kvnode.backup import capture, snapshot_backup
 from kvnode.backup.capture import ChangeCapture, RevisionProbe, WatchClient
 from kvnode.backup.clocks import ClockReadings, now_ms, storage_ms
 from kvnode.backup.files.archive import Archive, Backup, PlainTextError
-from kvnode.backup.files.changes import list_files, list_runs, list_timelines
+from kvnode.backup.files.changes import ChangeFile, list_files, list_runs, list_timelines
 from kvnode.backup.files.merged_files import HOUR_MS, merge, remove_merged
-from kvnode.backup.files.records import Retirement, SyncPoint, write_record
+from kvnode.backup.files.records import OutdatedUsers, Retirement, SyncPoint, write_record
 from kvnode.backup.fingerprints import Fingerprints, HistoryMatch, NoEvidenceError, compare_history
 from kvnode.backup.registration import foreign_backups, register
 from kvnode.backup.restore.lineages import Lineages
@@ -153,6 +153,7 @@ class Archiver:
         self._advanced = asyncio.Event()  # set whenever `_stored_probe` changes
         self._snapshot: Backup | None = None  # the newest one, if the changes continue it
         self._has_taken_snapshot = False
+        self._resumed_after: ChangeFile | None = None  # set until the users have been checked
         self._summary = _LineageSummary()
         self._summarized_names: set[str] = set()  # the manifests and records that `_summary` saw
         self._compared_revision = 0  # the files before it have been handed to the capture
@@ -235,6 +236,8 @@ class Archiver:
         choice = await self._chooser.choose(client.store_identity, compare, find_foreign)
         tail = choice.tail
         self._archive.refuse_plain_text_after(tail.name)
+        if tail.is_stored:
+            self._resumed_after = self._resumed_after or tail
         # The lag starts at 0 in a new process. If the archive ends an hour ago, an archiver that
         # keeps crashing would look healthy. So count from the archive's last file.
         if tail.is_stored and not self._timeline:
@@ -405,9 +408,13 @@ class Archiver:
         return await in_thread(partial(self._archive.has_parts, snapshot))
 
     async def _maybe_take_snapshot(self, client: Client) -> None:
+        resumed_after = self._resumed_after
         epoch = await in_thread(partial(snapshot_backup.auth_epoch, client))
         if self._snapshot and self._is_due(epoch):
             await self._find_snapshot()  # Another archiver may have taken it.
+        if resumed_after:
+            await self._record_unseen_change_of_users(resumed_after, epoch)
+            self._resumed_after = None
         if self._is_due(epoch):
             snapshot = await self._take_snapshot(client, self._timeline, epoch)
             self._snapshot = snapshot
@@ -416,6 +423,13 @@ class Archiver:
             with suppress(KvnodeError):
                 await in_thread(partial(snapshot_backup.report, client, snapshot))
             await self._check(checks=0)
+
+    async def _record_unseen_change_of_users(self, tail: ChangeFile, epoch: int) -> None:
+        """Keeps restores from taking the snapshot's users for the changes that were caught up."""
+        snapshot = self._snapshot
+        if snapshot and snapshot.timeline == tail.timeline and snapshot.auth_epoch != epoch:
+            record = OutdatedUsers(snapshot.name, tail.last, tail.end_ms)
+            await in_thread(partial(write_record, self._archive.storage, record))
 
     def _is_due(self, epoch: int) -> bool:
         """Whether a snapshot is needed now. `epoch` changes with the cluster's users and roles."""

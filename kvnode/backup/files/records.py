@@ -9,6 +9,7 @@ A *record* is a file without contents, beside the manifests. So one listing show
     LINEAGE.retired.REVISION.NUMBER      it was retired at this revision and this backup's number
     BACKUP.tie.REVISION.FINGERPRINT      the snapshot's cluster had this revision
     BACKUP.registered                    the snapshot's cluster remembers this name (registration)
+    BACKUP.outdated.REVISION.TIME        users changed after this point, and no archiver saw when
     TIMELINE.outage.START.END            etcd changed between these times, and no archiver saw when
 
 Invariant: a record is written before the files that it describes, and listed after them. So a
@@ -31,6 +32,7 @@ _ORIGIN = re.compile(rf"({_LINEAGE})\.has\.({_NAME})\.({_ID})")
 _RETIREMENT = re.compile(rf"({_LINEAGE})\.retired\.({_NUMBER})\.({_NUMBER})")
 _SYNC_POINT = re.compile(rf"({_NAME})\.tie\.({_NUMBER})\.([0-9a-f]{{8}})")
 _REGISTRATION = re.compile(rf"({_NAME})\.registered")
+_OUTDATED = re.compile(rf"({_NAME})\.outdated\.({_NUMBER})\.({_NUMBER})")
 _OUTAGE = re.compile(rf"({_NAME})\.outage\.({_NUMBER})\.({_NUMBER})")
 
 
@@ -106,22 +108,39 @@ class Registration(NamedTuple):
         return f"{self.name}.registered"
 
 
+class OutdatedUsers(NamedTuple):
+    """The users of the snapshot `name` are known only up to a revision and a time (ms since 1970).
+
+    The archiver stopped there, and found other users or roles when it came back.
+    """
+
+    name: str
+    revision: int
+    time_ms: int
+
+    @property
+    def path(self) -> str:
+        return f"{self.name}.outdated.{self.revision}.{self.time_ms}"
+
+
 class Records(NamedTuple):
     origins: list[Origin]
     retirements: list[Retirement]
     sync_points: list[SyncPoint]
     outages: list[Outage]
     registrations: list[Registration]
+    outdated_users: list[OutdatedUsers]
 
 
 def write_record(
-    storage: Storage, record: Origin | Retirement | SyncPoint | Outage | Registration
+    storage: Storage,
+    record: Origin | Retirement | SyncPoint | Outage | Registration | OutdatedUsers,
 ) -> None:
     storage.write(record.path, b"")
 
 
 def list_records(storage: Storage) -> Records:
-    records = Records([], [], [], [], [])
+    records = Records([], [], [], [], [], [])
     for name in sorted(storage.listing().files):
         if match := _ORIGIN.fullmatch(name):
             records.origins.append(Origin(*match.groups()))
@@ -133,16 +152,19 @@ def list_records(storage: Storage) -> Records:
             records.outages.append(Outage(match[1], int(match[2]), int(match[3])))
         elif match := _REGISTRATION.fullmatch(name):
             records.registrations.append(Registration(match[1]))
+        elif match := _OUTDATED.fullmatch(name):
+            records.outdated_users.append(OutdatedUsers(match[1], int(match[2]), int(match[3])))
     return records
 
 
 def remove_records(storage: Storage, backup: str) -> None:
     """Removes the records of a backup. A timeline's stay, so that its name is not used again."""
     stored = list_records(storage)
-    records: list[Origin | SyncPoint | Registration] = [
+    records: list[Origin | SyncPoint | Registration | OutdatedUsers] = [
         *stored.origins,
         *stored.sync_points,
         *stored.registrations,
+        *stored.outdated_users,
     ]
     if paths := [record.path for record in records if record.name == backup]:
         storage.remove(paths)

@@ -143,6 +143,7 @@ def choose(
         _refuse_if_not_newest(point, lineage, lineages)
     if name not in backups and not keys_only:
         if point.window:
+            _refuse_if_users_are_outdated(point, time_ms, lineages)
             _refuse_if_users_are_unknown(point, point.window, time_ms, lineages)
         else:
             _refuse_if_later_backup_is_unreadable(point, lineage, lineages)
@@ -153,6 +154,20 @@ def choose(
         if backup.has_corrupted_manifest:
             point.warn(f"the manifest of backup {backup.name} is corrupt, but is not needed")
     return point
+
+
+def _refuse_if_users_are_outdated(
+    point: RestorePoint, time_ms: int | None, lineages: Lineages
+) -> None:
+    """Refuses if users have changed at an unknown time, which may be before the point."""
+    for known in lineages.records.outdated_users:
+        is_later = point.revision > known.revision or (time_ms or 0) > known.time_ms
+        if known.name == point.snapshot.name and is_later:
+            advice = _for_older_users(point.snapshot, point.revision)
+            raise NotArchivedError(
+                f"users or roles changed after {time_text(known.time_ms)}, while no archiver ran, "
+                f"so they are unknown at this point; {advice}"
+            )
 
 
 # --- manifests that can't be read -----------------------------------------------------------------

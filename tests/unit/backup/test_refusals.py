@@ -123,6 +123,40 @@ def test_a_time_at_which_nobody_has_dated_the_changes_of_etcd(
     assert capsys.readouterr().out.count("\noutage  ") == writes
 
 
+@pytest.mark.parametrize("changes", [0, 1])
+def test_a_point_at_which_no_archiver_has_watched_the_users(
+    simulation: Simulation, changes: int
+) -> None:
+    archive, cluster = Archive(simulation.storage), etcd_with(b"1")
+    running = simulation.start(archive, cluster, keep=0)
+    simulation.run(20)
+    before_ms = simulation.own_ms
+    simulation.run(20)
+    simulation.stop(running)
+    cluster.users += changes
+    put(cluster, b"2", b"3")
+    simulation.run(2)
+    during_ms = simulation.own_ms
+    simulation.run(2)
+    running = simulation.start(archive, cluster, keep=0)
+    simulation.run(100)
+    simulation.stop(running)
+    first = archive.backups()[0]
+    assert choose(archive, time_ms=before_ms).snapshot == first
+    assert choose(archive, revision=2).snapshot == first
+    assert choose(archive).revision == 4
+    for point in {"revision": 3}, {"time_ms": during_ms}:
+        assert choose(archive, first.name, **point).snapshot == first
+        assert choose(archive, keys_only=True, **point).snapshot == first
+        if changes:
+            with pytest.raises(NotArchivedError, match=f"no archiver ran.* give {first.name} --at"):
+                choose(archive, **point)
+        else:
+            assert choose(archive, **point).snapshot == first
+    archive.remove(first)
+    assert not [name for name in simulation.storage.files if first.name in name]
+
+
 def test_plain_text_in_an_encrypted_archive(simulation: Simulation) -> None:
     cluster = replace(etcd_with(b"1"), state=b"secret")
     client = Connection(simulation, cluster)
