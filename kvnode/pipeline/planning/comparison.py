@@ -57,6 +57,8 @@ class Target:
     prune: bool
     skip_existing: bool
     list_items: ListItems = field(default_factory=ListItems)
+    spared: frozenset[bytes] = frozenset()
+    """Keys that the source lacks only because they have a lease there."""
 
     @property
     def deletes(self) -> bool:
@@ -65,6 +67,8 @@ class Target:
 
     def owns(self, key: bytes) -> bool:
         """Returns whether a key is deleted if the source lacks it, unless it is protected."""
+        if key in self.spared:
+            return False
         return self.prune or (bool(self.list_items) and key in self.list_items)
 
 

@@ -53,6 +53,7 @@ class _PlanHead(msgspec.Struct, forbid_unknown_fields=True):
     skip_existing: bool
     store_id: int | None = None  # since version 2
     lists: list[bytes] = []  # since version 3
+    spared: list[bytes] = []  # since version 3
 
 
 class _Page(msgspec.Struct, forbid_unknown_fields=True):
@@ -86,6 +87,7 @@ def write_plan(path: PathName, target: Target, review: ReviewedState) -> None:
         skip_existing=target.skip_existing,
         store_id=review.store_id,
         lists=target.list_items.lists,
+        spared=sorted(target.spared),
     )
     lines = chain([head], map(_Page, review.keys.pages()))
     with private_file(path) as raw, GzipFile("", "wb", compresslevel=1, fileobj=raw) as file:
@@ -115,7 +117,14 @@ def read_plan(path: PathName) -> tuple[Target, ReviewedState]:
     except (BadGzipFile, EOFError, zlib.error, msgspec.DecodeError, UnicodeError, OverflowError):
         raise corrupted from None
     exclusions = Exclusions(head.prefix, head.exclude)
-    target = Target(head.prefix, exclusions, head.prune, head.skip_existing, ListItems(head.lists))
+    target = Target(
+        head.prefix,
+        exclusions,
+        head.prune,
+        head.skip_existing,
+        ListItems(head.lists),
+        frozenset(head.spared),
+    )
     return target, ReviewedState(head.cluster_id, head.store_id, head.revision, keys)
 
 

@@ -199,6 +199,7 @@ def plan_rollback(
         )
     target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
     past = read_store(Store(archive or client, revision=to), target.exclusions, prefix, progress)
+    target = replace(target, spared=past.leased_keys)
     rollback = Plan(client, past, target, revision=0, progress=progress, is_rollback=True)
     if rollback.is_empty:  # this replaces the warning about the empty source
         hint = prefix_hint(client, rollback.prefix)
@@ -227,6 +228,7 @@ def plan_since(
     target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
     since = check_when("since", since)
     contents = read_store(Store(client), target.exclusions, prefix, progress)
+    target = replace(target, spared=contents.leased_keys)
     return Plan(archive or client, contents, target, since, progress)
 
 

@@ -34,6 +34,8 @@ class SourceContents:
     warnings: list[str] = field(default_factory=list)
     leased: int = 0
     """The number of keys that were left out because they have a lease."""
+    leased_keys: frozenset[bytes] = frozenset()
+    """Those keys, if the source is a store."""
     revision: int = 0
     """The revision that was read, if the source is a store."""
     paths: list[str] = field(default_factory=list)

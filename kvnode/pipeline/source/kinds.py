@@ -188,6 +188,7 @@ def _read_store(store: Store, exclusions: Exclusions, options: ReadOptions) -> S
     # Without a prefix to remove, the key /a goes to /new/a, and not to /new//a.
     removed = prefix or options.prefix[-1:]
     key_count = 0
+    leased_keys = []
 
     def rows() -> Iterator[Row]:
         nonlocal key_count
@@ -199,6 +200,8 @@ def _read_store(store: Store, exclusions: Exclusions, options: ReadOptions) -> S
             is_omitted = stored.lease or (exclusions.patterns and key and key in exclusions)
             if is_omitted:
                 exclusions.note_match(key)
+            if stored.lease:
+                leased_keys.append(key)
             if stored.lease or not is_omitted:
                 naming: Literal["leased", "suffix"] = "leased" if stored.lease else "suffix"
                 yield Row(name, stored.value, line=0, naming=naming, metadata=stored.metadata)
@@ -207,6 +210,7 @@ def _read_store(store: Store, exclusions: Exclusions, options: ReadOptions) -> S
     stages.read_rows("<store>", rows())
     contents = stages.finish()
     contents.revision = reader.revision
+    contents.leased_keys = frozenset(leased_keys)
     if not key_count:
         text = no_keys_text(store.client, prefix)
         contents.warnings.append(f"at revision {reader.revision}, {text}")
