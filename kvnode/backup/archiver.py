@@ -412,9 +412,6 @@ class Archiver:
         epoch = await in_thread(partial(snapshot_backup.auth_epoch, client))
         if self._snapshot and self._is_due(epoch):
             await self._find_snapshot()  # Another archiver may have taken it.
-        if resumed_after:
-            await self._record_unseen_change_of_users(resumed_after, epoch)
-            self._resumed_after = None
         if self._is_due(epoch):
             snapshot = await self._take_snapshot(client, self._timeline, epoch)
             self._snapshot = snapshot
@@ -423,11 +420,18 @@ class Archiver:
             with suppress(KvnodeError):
                 await in_thread(partial(snapshot_backup.report, client, snapshot))
             await self._check(checks=0)
+        if resumed_after:
+            self._resumed_after = None
 
-    async def _record_unseen_change_of_users(self, tail: ChangeFile, epoch: int) -> None:
+    async def _record_unseen_change_of_users(self, epoch: int) -> None:
         """Keeps restores from taking the snapshot's users for the changes that were caught up."""
-        snapshot = self._snapshot
-        if snapshot and snapshot.timeline == tail.timeline and snapshot.auth_epoch != epoch:
+        snapshot, tail = self._snapshot, self._resumed_after
+        if (
+            snapshot
+            and tail
+            and snapshot.timeline == tail.timeline
+            and snapshot.auth_epoch != epoch
+        ):
             record = OutdatedUsers(snapshot.name, tail.last, tail.end_ms)
             await in_thread(partial(write_record, self._archive.storage, record))
 
@@ -479,6 +483,7 @@ class Archiver:
                 time_ms=probe.time_ms,
                 latest_ms=clocks.later_ms,
             )
+            await self._record_unseen_change_of_users(epoch)  # `epoch` is from this very cluster
             await in_thread(partial(register, client, self._archive, snapshot.name))
             await in_thread(partial(write_record, self._archive.storage, sync_point))
             return await in_thread(partial(self._archive.add, file, snapshot))
