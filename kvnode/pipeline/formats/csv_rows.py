@@ -11,7 +11,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from io import StringIO
-from itertools import islice
+from itertools import islice, pairwise
 from math import inf
 from typing import NamedTuple
 
@@ -23,6 +23,7 @@ PADDING = (
     "\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u202f\u205f\u2060\u2066\u2067\u2068\u2069\u3000\ufeff"
 )
 """The spaces and invisible marks that pasting leaves at the ends of a cell."""
+_PADDING_AND_JOINERS = PADDING + "\u200c\u200d\ufe0e\ufe0f"
 _DELIMITERS = "\t;|,"  # in a tie the comma is last, because names contain it most often
 _DELIMITER_LINE = re.compile(r'"?sep=([\t !#-~])"?[,;\t]*(?=[\r\n])', re.IGNORECASE)  # Excel's
 _TITLES_MAX = 100
@@ -43,6 +44,7 @@ def find_header(start: str, fields: Collection[str] = ()) -> Header:
 
     Unless a line such as `sep=;` names the delimiter, it is the one with which the header has all
     `fields`, or else the most columns. The data is no evidence, because it may have decimal commas.
+    Errors: FormatError, only if there are `fields`.
     """
     delimiters = _DELIMITERS
     if declared := _DELIMITER_LINE.match(start):
@@ -52,16 +54,24 @@ def find_header(start: str, fields: Collection[str] = ()) -> Header:
         return all(column_of(field, cells) is not None for field in fields)
 
     def candidate(delimiter: str) -> Header:
-        found = []
+        found: list[Header] = []  # the rows with one cell
+        wide = []
         with suppress(FormatError):
             for line, row in islice(
                 parse_rows(StringIO(start, newline=""), delimiter), _TITLES_MAX
             ):
+                if not is_blank(row[1:]):
+                    wide.append(Header(line, row, delimiter))
+                    break
                 if not is_blank(row):
                     found.append(Header(line, row, delimiter))
-                if not is_blank(row[1:]):
-                    found.insert(0, found.pop())  # a title may be the name of a field too
-                    break
+        # In a table of one column, rows look like titles. So its header follows at most one title,
+        # or an empty row. And a field's name is a title only directly above a wider header.
+        narrow = found[:2] + [b for a, b in pairwise(found[1:]) if b.line > a.line + 1]
+        if fields and wide and found[1:] and all(has_fields(h[0].names) for h in (found, wide)):
+            reason = f"this looks like a header, and so does line {found[0].line}; remove one"
+            raise FormatError(wide[0].line, reason)
+        found = wide + narrow
         usable = (header for header in found if has_fields(header.names))
         return next(usable, found[0] if found else Header(2 if declared else 1, [], delimiter))
 
@@ -95,6 +105,13 @@ def name_in(cell: str) -> str:
     return name[1:-1] if name[:1] == name[-1:] == '"' else name
 
 
+def key_in(cell: str) -> str:
+    """Returns a cell without PADDING, and without the joiners that no script or emoji needs."""
+    bare = cell.strip(_PADDING_AND_JOINERS)
+    is_alphabetic = bare[-1:] < "\u0590"  # Latin, Greek, Cyrillic or Armenian
+    return bare if is_alphabetic else cell.lstrip(_PADDING_AND_JOINERS).rstrip(PADDING)
+
+
 def is_blank(cells: list[str]) -> bool:
     """Returns whether cells have nothing visible."""
     return not "".join(cells).strip(PADDING)
@@ -119,9 +136,10 @@ def parse_rows(
                 yield line, row
             line = reader.line_num + first_line
     except csv.Error as error:
+        cause = "there is text after a closing quote" if "expected after" in str(error) else error
         raise FormatError(
             line,
-            f"not CSV: {error}; a field that starts with a quote must end with one, "
+            f"not CSV: {cause}; a field that starts with a quote must end with one, "
             'and a quote inside it is written ""',
         ) from None
 

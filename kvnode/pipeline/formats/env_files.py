@@ -24,8 +24,10 @@ _LEADING_BOMS = re.compile(r"\ufeff(?<![^\r\n]\ufeff)\ufeff*+")
 """BOMs at the start of a line. The search is fastest if the pattern starts with a character."""
 _SINGLE_QUOTED = re.compile(r"[^=]*=[^\S\r\n]*'((?:\\.|[^'\\])*+)'", re.DOTALL)
 """In such a value, the parser turns two backslashes into one. Shells, Compose and Node don't."""
-_REFERENCE = re.compile(r"(?<!\\)\$\{([\w.]+)\}|\$\{")
-"""Group 1 is the name. Programs disagree on the other forms, such as ${A:-b} and \\${A}."""
+_REFERENCE = re.compile(r"(?<![\\$])\$\{([\w.]+)\}|\$\{")
+"""Group 1 is the name. Programs disagree on the other forms, such as ${A:-b}, $${A} and \\${A}."""
+_NO_NAME = re.compile(r'[;$]|//|.*"')  # another language's comment, variable or quotes
+_NOT_ENV = "a name has no quotes and no $ before it, and a comment starts with #"
 _UNKNOWN_REFERENCE = (
     "${...} must be only a name that an earlier line of this file has set; "
     "to keep the text as it is, put the value in single quotes"
@@ -56,6 +58,9 @@ def parse(source: Input) -> Parsed:
             if is_error or name is not None:
                 reason = "expected NAME=VALUE; check the = and the quotes"
                 parsed.invalid.append(FormatError(line, reason, text))
+            continue
+        if _NO_NAME.match(name):
+            parsed.invalid.append(FormatError(line, _NOT_ENV, text))
             continue
         if quoted := _SINGLE_QUOTED.match(text):
             value = quoted[1].replace("\\'", "'")

@@ -16,7 +16,20 @@ from kvnode.pipeline.formats.tree import MAP, STRING, Input, Node, Parsed
 
 _TOP = "\0"  # stands for the names before the first section; no text has this character
 _QUOTED = re.compile(r"""(["'])(?:(?!\1).)*\1""")
-_AMBIGUOUS = re.compile(r"(?P<comment>;|.*?[ \t][;#])|.+\n+[\w.-]+ *=(?!=)")
+_AMBIGUOUS = {
+    # A colour such as #fff is no comment.
+    re.compile(
+        r"""(?x) .[ \t]*+ (?: ; | (["']) (?:(?!\1).)*+ \1 [;\#] )
+        | (?! .[ \t]*+ \#[0-9a-fA-F]{3,8}$ ) .*? [ \t][;\#]"""
+    ): "this line may end with a comment; move that, or put the value in quotes",
+    re.compile(
+        r"(?s).*?\n(?:\[[^\n\]]+\]|[^\n=:]*+(?:(?<![<>!~])=(?!=)|:(?!//)))"
+    ): "the next name or section is indented, so it would continue this value; align it",
+    re.compile(
+        r":[\w.:-]++ *="
+    ): "both : and = could end this name; write a [section], or a space after the colon",
+}
+"""The reason to refuse each form of what follows a name."""
 
 
 class _Parser(configparser.RawConfigParser):
@@ -57,16 +70,12 @@ def parse(source: Input) -> Parsed:
         entries = top if section == _TOP else {}
         for numbered_name, rest in parser.items(section):
             line, _, name = numbered_name.partition(" ")
-            if rest[:1] not in ("=", ":") or name[0] in "=:":
+            if rest[:1] not in ("=", ":") or name[0] in "=:[":
                 raise FormatError(int(line), "not INI: expected [SECTION] or NAME = VALUE")
             value = rest[1:].lstrip(" \t")
             is_quoted = _QUOTED.fullmatch(value)
-            if not (is_quoted or source.syntax_only) and (match := _AMBIGUOUS.match(value)):
-                reason = (
-                    "this line may end with a comment; move that, or put the value in quotes"
-                    if match["comment"]
-                    else "the next name is indented, so it would continue this value; align it"
-                )
+            reasons = (reason for form, reason in _AMBIGUOUS.items() if form.match(rest))
+            if not (is_quoted or source.syntax_only) and (reason := next(reasons, "")):
                 parsed.invalid.append(FormatError(int(line), reason, f"{name} = {value}"))
             else:
                 value = value[1:-1] if is_quoted else value

@@ -17,24 +17,24 @@ from kvnode.pipeline.formats.tree import MAP, STRING, Input, Node, Parsed
 from kvnode.pipeline.keys import printable
 
 _SPRING_PROFILE = re.compile(r"(?m)^[ \t\ufeff]*+spring\.(config\.activate\.|profiles[ \t]*[=:])")
-_SPRING_SEPARATOR = re.compile(r"(?m)^\ufeff*+[#!]---[ \t\r]*$")
+_SPRING_SEPARATOR = re.compile(r"(?m)^\ufeff*+[#!]---[ \t]*$")
 _OTHER_FORMAT = re.compile(
     r"""(?mx) \A\s*+ (?P<JSON>\{) | \A\s*+ (?P<XML> <(?!<) )
-    | ^[ \t\ufeff]*+ (?P<INI> \[ [^\]=\n]++ \] [ \t]*+ (?:[#;].*)? \r?$ )
+    | ^[ \t\ufeff]*+ (?P<INI> \[ [^\]=\n]++ \] [ \t]*+ (?:[#;].*)? $ )
     | ^\ufeff*+ (?P<conflict> <{7}\  )
-    | ^(?P<YAML> [\w.-]++ : [ \r]*+ \n (?:\ ++\w | \ *+-\ ) )"""
+    | ^(?P<YAML> [\w.-]++ : \ *+ \n (?:\ ++\w | \ *+-\ ) )"""
 )
 """Any text is valid as properties, so the parser would turn all of these into keys."""
 
 
 def parse(source: Input) -> Parsed:
     """Errors: FormatError."""
-    text = source.text
+    text = source.text.replace("\r\n", "\n").replace("\r", "\n")
     for other in _OTHER_FORMAT.finditer(text):
         start = other.start(other.lastgroup or 0)
         if other.lastgroup == "conflict":
             raise FormatError(line_at(text, start), "this is an unresolved merge conflict")
-        if not source.syntax_only and not text.endswith(("\\\n", "\\\r\n"), 0, other.start()):
+        if not source.syntax_only and not text.endswith("\\\n", 0, other.start()):
             raise FormatError(
                 line_at(text, start),
                 f"this looks like {other.lastgroup}, and properties have no sections or nesting; "
@@ -63,7 +63,7 @@ def parse(source: Input) -> Parsed:
 def _logical_lines(text: str, first: int) -> Iterator[tuple[int, str]]:
     """Joins continued lines, for which the parser needs quadratic time. Leaves out comments."""
     parts: list[str] = []
-    for number, line in enumerate(chain(io.StringIO(text, newline=None), [""]), first):
+    for number, line in enumerate(chain(io.StringIO(text), [""]), first):
         if not parts:
             line = line.lstrip("\ufeff")  # as after `cat a.properties b.properties`
         line = line.removesuffix("\n").lstrip(" \t\f")

@@ -78,9 +78,9 @@ class Allowance:
             )
 
 
-def line_at(text: str, position: int) -> int:
-    """Returns the number of the line that has a position."""
-    return text.count("\n", 0, position) + 1
+def line_at(text: str, position: int | None = None) -> int:
+    """Returns the number of the line that has a position, or the end. Lines may end with CR."""
+    return text.count("\n" if "\n" in text else "\r", 0, position) + 1
 
 
 def name_cause(rest: str, default: object) -> str:

@@ -17,7 +17,7 @@ import msgspec
 
 from kvnode.client.recipes.nested_data import escape_name
 from kvnode.pipeline.formats import csv_rows
-from kvnode.pipeline.formats.csv_rows import PADDING
+from kvnode.pipeline.formats.csv_rows import PADDING, key_in
 from kvnode.pipeline.formats.dumps import explain_error, locate_items
 from kvnode.pipeline.formats.key_template import KeyTemplate, describe_fields
 from kvnode.pipeline.formats.reading import FormatError, Row
@@ -72,14 +72,14 @@ def read_csv(
     fields: dict[str, str] = {}  # reused, which is faster than a new dict for each row
     for line, row in rows:
         # Spreadsheets quote the fields of TSV, but for many other programs a quote is data.
-        if delimiter == "\t" and "\t" in "".join(row) and any("\t" in c and "\n" in c for c in row):
+        if delimiter == "\t" and "\t" in "".join(row) and any(map(_spans_rows, row)):
             raise FormatError(line, _JOINED_ROWS)
         try:
             if len(row) != len(header) or unnamed:
                 _check_columns(row, header, unnamed)
             parts = []
             for column in key_columns:
-                cell = row[column] = row[column].strip(PADDING)
+                cell = row[column] = key_in(row[column])
                 parts.append(cell.encode())
             may_be_header = row[columns[0]].casefold() in repeated_names
             if may_be_header and [csv_rows.name_in(c).casefold() for c in row] == folded_header:
@@ -97,6 +97,10 @@ def read_csv(
         except _RowError as error:
             if not csv_rows.is_blank(row):
                 yield FormatError(line, str(error), csv_rows.encode_row(row, delimiter))
+
+
+def _spans_rows(cell: str) -> bool:
+    return "\t" in cell and ("\n" in cell or "\r" in cell)
 
 
 def _find_columns(header: list[str], line: int, fields: list[str]) -> list[int]:
@@ -184,7 +188,7 @@ def _key_part(row: dict[str, msgspec.Raw], name: str) -> bytes:
     """Returns the text of a field. A number or a boolean stays as written."""
     text = _field(row, name)
     if text.startswith(b'"'):
-        return _decode_string(text).strip(PADDING).encode()
+        return key_in(_decode_string(text)).encode()
     if text[0] in b"n[{":
         kind = "null" if text == b"null" else "nested"
         raise _RowError(f"the key's field {{{name}}} is {kind}; it must be text or a number")

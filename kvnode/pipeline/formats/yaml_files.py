@@ -24,12 +24,17 @@ _events: Any = yaml
 _STANDARD_TAG = "tag:yaml.org,2002:"
 _TYPED_TAGS = {"int", "float", "bool", "null"}
 _OTHER_TAGS = {"str", "binary", "timestamp", "merge", "value", "map", "seq", "set", "omap", "pairs"}
+_ADVICE_FOR_TAGS = {
+    "!reset": "in place of Compose's !reset, write null in a layer of --override",
+    "!override": "remove the tag: a layer replaces a list anyway, and null removes a map's key",
+    "!vault": "Ansible Vault has encrypted this value, so decrypt it first",
+}
 # libyaml compares each %TAG directive with all others, and copies its prefix for each use.
 _TAG_DIRECTIVE = re.compile(r"%TAG[ \t]+![\w!-]*[ \t]+[!-~]*")
 _DIRECTIVES_MAX = 100
 _DIRECTIVE_BYTES_MAX = 200
 _ODD_SPACE = "[\xa0\u1680\u2000-\u200b\u202f\u205f\u3000\ufeff]"
-ODD_SPACE_AS_SYNTAX = re.compile(f"(?:^-?|[: ])({_ODD_SPACE})|({_ODD_SPACE})(?:#|$)")
+ODD_SPACE_AS_SYNTAX = re.compile(f"(?:^(?: *+-)?|[: ])({_ODD_SPACE})|({_ODD_SPACE})(?:#|$)")
 """Finds a space that looks like a separator, but is a part of a value without quotes."""
 # libyaml skips a byte order mark before a line's content, but counts it as a column.
 _INDENTING_BOM = re.compile("\n\ufeff[ \t]*+[^#\r\n]")
@@ -209,7 +214,8 @@ class _Parser:
         is_standard = name != event.tag and (name in _TYPED_TAGS or name in _OTHER_TAGS)
         has_value = type(event) is not _events.ScalarEvent or event.value or event.style
         if self._is_strict and not (is_standard or (name == "!" and has_value)):
-            raise FormatError(line, "unknown tag; put a value that starts with ! in quotes")
+            default = "put a value that starts with ! in quotes"
+            raise FormatError(line, f"unknown tag; {_ADVICE_FOR_TAGS.get(name, default)}")
         if type(event) is not _events.ScalarEvent:
             return
         node.kind = kind_of(node.value) if name in _TYPED_TAGS else STRING

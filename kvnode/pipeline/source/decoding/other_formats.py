@@ -50,7 +50,7 @@ _BY_START = [
         (rb"BZh[1-9](1AY&SY|\x17rE8P)", _compressed("bzip2")),
         (rb"\x04\x22\x4d\x18", _compressed("lz4")),
         (rb"\x1f\x8b", _compressed("gzip")),
-        (rb"(\xef\xbb\xbf)?<\?xml\s", _XML),
+        (rb"(\xef\xbb\xbf)?\s*<(\?xml\s|configuration\b)", _XML),
         (rb"(\xef\xbb\xbf)?\s*```", "in a code block of Markdown; remove the lines with ```"),
     ]
 ]

@@ -9,7 +9,7 @@ from io import StringIO
 from itertools import chain
 
 from kvnode.pipeline.errors import OptionError
-from kvnode.pipeline.formats.reading import FormatError
+from kvnode.pipeline.formats.reading import FormatError, line_at
 
 LINE_CHARACTERS_DEFAULT = 16 << 20
 _START_CHARACTERS = 256 << 10
@@ -91,21 +91,27 @@ class Text:
 
     def _decode(self, blocks: Iterable[bytes], encoding: str) -> Iterator[str]:
         decoder = codecs.getincrementaldecoder(encoding)()
+        is_legacy = not codecs.lookup(encoding).name.startswith("utf")
         line = 1
         for block in chain(blocks, [None]):
             try:
                 text = decoder.decode(block or b"", final=block is None)
             except UnicodeError as error:
                 data, position = getattr(error, "object", b""), getattr(error, "start", 0)
-                line += data[:position].decode(encoding, "ignore").count("\n")
+                line += line_at(data[:position].decode(encoding, "ignore")) - 1
                 if re.search(rb"[\x01-\x08\x0e-\x19]", data) and "16" not in encoding:
                     raise FormatError(line, "binary data in an unknown format") from None
                 raise FormatError(line, f"not {encoding} text; {self._remedy}") from None
             if "\0" in text:
                 raise FormatError(
-                    line + text.count("\n", 0, text.index("\0")),
+                    line + line_at(text, text.index("\0")) - 1,
                     "not UTF-8 text: it has a zero byte, like binary data, UTF-32, or UTF-16 "
                     "without a byte order mark; save the file as UTF-8",
                 )
-            line += text.count("\n")
+            if is_legacy and (mark := re.search(rb"[\r\n]\xef\xbb\xbf", block or b"")):
+                raise FormatError(
+                    line + line_at(mark.string[: mark.end()].decode(encoding, "ignore")) - 1,
+                    f"a byte order mark starts UTF-8 inside {encoding}; save the file as UTF-8",
+                )
+            line += line_at(text) - 1
             yield text

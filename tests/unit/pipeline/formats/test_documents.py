@@ -97,14 +97,14 @@ VALID = [
     (
         "a.ini",
         "; c\nTop=1\n[DEFAULT]\na=%(b)s\n[ db ] ; c\n"
-        '  Host = "a ;b"\n  c: #fff\n[e]\n[f]\ng=\n x\n y=1',
+        '  Host = "a ;b"\n  c: #fff\n[e]\n[f]\ng=\n x\n y>=1\n http://z?a=b',
         {
             "Top": "1",
             "DEFAULT/a": "%(b)s",
             "db/Host": "a ;b",
             "db/c": "#fff",
             "e": "{}",
-            "f/g": "\nx\ny=1",
+            "f/g": "\nx\ny>=1\nhttp://z?a=b",
         },
     ),
     (
@@ -219,6 +219,23 @@ def test_values_are_stored_as_written(
         ("a.ini", "a=1\n\n[a]\nb=1", [3], "a.ini:1 and a.ini:3"),
         ("a.ini", "[a]\nb=secret ; c", [2], "comment"),
         ("a.ini", "[a]\nb=1\n  c=secret", [2], "indented"),
+        *(
+            ("a.ini", f"[a]\nb={value}\n  {line}", [2], "indented")
+            for value in ("", "1", "1\n  2")
+            for line in ("[b]", "c=secret", "c: secret", "my key = secret", "c[]=secret")
+        ),
+        ("a.ini", "[a]\nb= # secret", [2], "comment"),
+        ("a.ini", '[a]\nb="secret";c', [2], "comment"),
+        ("a.ini", "[a]\nLogging:Level=secret", [2], "both : and ="),
+        ("a.ini", "[a] b=secret", [1], "not INI"),
+        ("a.env", "A=1\nB=$${A}", [2], "single quotes"),
+        ("a.env", ';B=1\n//B=1\n"A"=1\n$env:A=secret', [1, 2, 3, 4], "starts with #"),
+        ("a.properties", "a=1\r[db]\rb=secret", [2], "looks like INI"),
+        ("a.properties", b"a=1\rb=2\rc=\xe4", [3], "not UTF-8"),
+        ("a.yml", "s:\n  - a\n  -\xa0secret\n", [3], "U+00A0"),
+        ("a.yml", "a: !reset null", [1], "write null"),
+        ("a.yml", "a: !override [secret]", [1], "remove the tag"),
+        ("a.yml", "a: !vault |\n  secret", [1], "decrypt"),
         ("a.yml", "secret", [1], "expected a map"),
         ("a.toml", "a = 1\nb = secret", [2], "not TOML"),
         ("a.toml", 'b = 0\n"a/b" = 1\n[a]\nb = 2', [4], "a.toml:2 and a.toml:4"),

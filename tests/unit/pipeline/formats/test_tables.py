@@ -59,6 +59,16 @@ def test_exports_of_spreadsheets(name: str, text: str | bytes) -> None:
     assert records(table(name, text)) == {"007": '{"sku":"007","price":"1,50"}'}
 
 
+@pytest.mark.parametrize("titles", ["Prices\n", "Prices\nof today\n\n"])
+def test_titles_above_one_column(titles: str) -> None:
+    assert [*records(table("a.csv", f"{titles}sku\na\n❤\ufe0f"))] == ["a", "❤\ufe0f"]
+
+
+def test_a_part_in_utf_8_is_not_read_in_another_encoding() -> None:
+    files = table("a.csv", "sku\na\n\ufeffsku\né", encoding="windows-1252")
+    assert refusal(files).startswith("a.csv:3: a byte order mark")
+
+
 @pytest.mark.parametrize("delimiter", ",;\t|")
 def test_special_characters_across_blocks(delimiter: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvnode.pipeline.source.decoding.content._BLOCK_BYTES", 50)
@@ -95,6 +105,12 @@ def test_numbers_keep_their_digits(name: str, frame: str, number: str) -> None:
         ("a.csv", "Sku,SKU\n1,secret", 1, "{sku} is missing"),
         ("a.csv", "sku,b\n1,secret\n1\xa0,secret", 3, "twice, at a.csv:2 and a.csv:3"),
         ("a.tsv", 'sku\tb\n1\t"x\n2\tsecret\n3\t5"\n', 2, "stray quotes"),
+        ("a.tsv", 'sku\tb\r1\t"x\r2\tsecret\r3\t5"\r', 2, "stray quotes"),
+        ("a.csv", "id\n1\n2\nsku\n3", 1, "{sku} is missing"),
+        ("a.csv", "sku\n1\n2\nsku,b\n3,secret", 4, "and so does line 1"),
+        ("a.csv", '"sku" ,"b"\n1,secret', 1, "after a closing quote"),
+        ("a.csv", "sku,b\n1,secret\n1\u200c ,secret", 3, "twice"),
+        ("a.jsonl", '{"sku": "a"}\n{"sku": "a\ufe0f"}', 2, "twice"),
         ("a.csv", "sku,b,b\n1,2,3", 1, "2 columns have the name b"),
         ("a.csv", ",sku,\n0,1,secret", 2, "column 3 has a value but no name"),
         ("a.csv", "sku,b\nsecret", 2, "number of fields is 1"),
