@@ -48,7 +48,10 @@ class SourceContents:
     empty_files: dict[bytes, str] = field(default_factory=dict)
     """With the format `files`: the path of each empty file, by its key."""
     lists: dict[bytes, int] = field(default_factory=dict)
-    """The number of items in each numbered list, by the list's key. That has no final slash."""
+    """The number of items in each numbered list, by the list's key. That has no final slash.
+
+    A null counts as an empty list, because `admins:` is what remains of a list without its items.
+    """
 
     def check_outside(self, path: str | os.PathLike[str], flag: str) -> None:
         """Raises PipelineError if the next run would read the output file `path` as its source."""

@@ -14,6 +14,7 @@ import json
 import math
 import os
 import re
+import sys
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -128,11 +129,9 @@ def _graft(into: Node, new: Node, copies: set[int], override: bool, problems: Pr
 
 
 def _finite(text: str) -> int | float:
-    """The library would take infinity for null."""
+    """The library would take infinity for null, so 1e999 becomes the largest double."""
     number: int | float = tree.parse_literal(text)
-    if number in (math.inf, -math.inf):
-        raise PipelineError("the source has a number that is too large for the schema")
-    return number
+    return math.copysign(sys.float_info.max, number) if abs(number) == math.inf else number
 
 
 _decode = json.JSONDecoder(parse_int=_finite, parse_float=_finite).decode

@@ -8,11 +8,13 @@ settings, unless later layers may still change them.
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from typing import Any
 
+from kvnode.client.recipes.nested_data import escape_name
 from kvnode.pipeline.errors import place
 from kvnode.pipeline.formats import detection, jsonl, tree
 from kvnode.pipeline.formats.reading import Allowance, FormatError, Row
@@ -40,6 +42,10 @@ from kvnode.pipeline.source.schema import check_schema, record_tree
 _UNTYPED_FORMATS = "env", "properties", "ini"
 _NO_KEYS = "it has no keys"
 _NO_ROWS = "it has no rows; if that is intended, add --allow-empty"
+_ENV_LAYER = re.compile(r"(^|/)\.env\.(?!.*(example|sample|template|dist|swp))[^/]+$")
+_HIDDEN_LAYER = (
+    "a hidden file is not read, so it overrides nothing; name it as a layer, or ignore it"
+)
 _MERGE_SECTIONS = "the second would drop the keys below the first, so merge them, or remove one"
 
 
@@ -58,6 +64,7 @@ class Stages:
         self._files_in_trees: set[int] = set()
         self._untyped_files: set[int] = set()
         self._profiles: set[str] = set()
+        self._names: dict[int, str] = {}  # the path of each file below its source folder
         self._allows_encrypted = True
 
     def read_rows(self, name: str, rows: Iterable[Row]) -> None:
@@ -83,8 +90,12 @@ class Stages:
         parser = FileParser(files, shape, self._options.record_bytes_max)
         for found in listing.files:
             file = self._begin("<stdin>" if found.path == STDIN else found.path)
+            self._names[file] = found.name
             if found.is_empty_folder:
                 keyless.note_empty_folder(found.path, file)
+            elif found.left_out and self._options.override and _ENV_LAYER.search(found.name):
+                if os.path.realpath(found.path) not in contents.paths:
+                    self._problems.add(file, FormatError(0, _HIDDEN_LAYER), is_fatal=True)
             elif found.left_out:
                 self._records.warnings.add(place(found.path), found.left_out)
                 if found.left_out != HIDDEN:
@@ -97,7 +108,11 @@ class Stages:
         if files.shape.key_template and has_keys and not self._records.tables:
             reason = "--key-template needs a table: CSV, JSONL or a JSON array of objects"
             self._problems.add(file, FormatError(0, f"{reason}; {EXTRACT_ROWS}"), is_fatal=True)
-        for item in shape.documents if isinstance(shape.documents, tuple) else ():
+        # The profiles of an invalid file are unknown, so its problem is the one to report.
+        is_refused = self._problems.found and not self._options.skip_invalid
+        for item in (
+            shape.documents if isinstance(shape.documents, tuple) and not is_refused else ()
+        ):
             if isinstance(item, str) and item not in self._profiles and listing.files:
                 known = ", ".join(sorted(self._profiles)) or "none"
                 reason = f"no document is for the profile {item}; the source has {known}"
@@ -109,7 +124,7 @@ class Stages:
         if self._layers:
             self._merge_layers()
         contents.records = records.finish()
-        checks.check_order(records.overridden, problems)
+        checks.check_order(records.overridden, self._names, problems)
         encrypted, warnings = checks.check_settings(
             contents.records, records.settings, self._options.prefix, problems
         )
@@ -120,7 +135,7 @@ class Stages:
             warnings += check_schema(self._all_trees(), self._options, problems)
         contents.warnings = records.warnings.lines() + warnings
         contents.problems, contents.leased = problems.found, records.leased
-        contents.lists = {key: len(node.value) for key, node in records.lists.items()}
+        contents.lists |= {key: len(node.value) for key, node in records.lists.items()}
         return contents
 
     def _begin(self, path: str) -> int:
@@ -259,8 +274,12 @@ class Stages:
             self._problems.add(files[-1], fault, is_fatal=True)
             return
         self._records.overridden |= merged.overridden
-        for node in merged.gaps:
-            self._problems.add_at(node, "this leaves a gap in a list; give the whole list", True)
+        for node, reason in merged.invalid:
+            self._problems.add_at(node, reason, is_fatal=True)
+        for path in merged.cleared if self._shape.has_numbered_lists else ():
+            names = [name.encode(errors="surrogatepass") for name in path]
+            key = b"/".join(map(escape_name, names) if self._shape.exact else names)
+            self._contents.lists[self._options.prefix + key] = 0
 
     def _all_trees(self) -> Iterator[Node]:
         """Yields the trees of the documents, and one for each record that comes from none."""

@@ -55,6 +55,18 @@ def test_an_empty_list_loses_all_items(store: StoreUnderTest) -> None:
 
 
 @on_one_store
+def test_a_null_in_place_of_a_list_leaves_no_items(store: StoreUnderTest) -> None:
+    shorten(store, "admins:")
+    store.run(f"import {FLAGS} --max-deletes 3")
+    assert store.contents() == {"/p/admins": ""}
+    store.client.delete("/p/admins")
+    shorten(store, "admins: [ann]\nport: 80")
+    write_files(".", {"b.yml": "admins: null"})
+    store.run(f"import {FLAGS} b.yml --override --max-deletes 3")
+    assert store.contents() == {"/p/port": "80"}
+
+
+@on_one_store
 def test_excluded_and_leased_items_stay(store: StoreUnderTest) -> None:
     shorten(store)
     store.client.put("/p/admins/3", "leased", lease=store.client.grant(600).id)

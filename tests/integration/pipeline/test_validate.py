@@ -117,12 +117,6 @@ def test_unique_items() -> None:
     assert problems("long.json", schema=schema) == [] and time.process_time() - begun < 5
 
 
-def test_a_number_that_is_too_large_for_the_schema() -> None:
-    write_files(".", {"a.yml": "a: 1e999"})
-    with pytest.raises(PipelineError, match="too large"):
-        pipeline.validate("a.yml", schema={"additionalProperties": {"multipleOf": 0.5}})
-
-
 def test_the_syntax_of_whole_files() -> None:
     write_files(
         "c",

@@ -17,7 +17,7 @@ import yaml
 from kvnode.pipeline import Files
 from tests.support.files.pipeline_sources import pairs, read, write_files
 
-NAMES = "a", "b", "Db", "x-y", "größe", "k.1"
+NAMES = "a", "b", "Db", "x-y", "größe", "k.1", "/api", "x://y", "z/"
 VALUES = (
     "",
     "80",
@@ -57,6 +57,8 @@ def respelled(rng: random.Random, keys: dict[str, Any]) -> dict[str, Any]:
         *folders, name = "".join(rng.choice("/|") if char == "/" else char for char in key).split(
             "|"
         )
+        if folders[:1] == [""] or not (folders or name):  # an empty name is refused at the top
+            folders, name = [], key
         parent = tree
         for folder in folders:
             parent = parent.setdefault(folder, {})
@@ -80,15 +82,15 @@ def texts(rng: random.Random, keys: dict[str, Any]) -> dict[str, str]:
     result["env"] = "\n".join(f"{key}='{value}'" for key, value in keys.items())
     result["properties"] = javaproperties.dumps(keys, timestamp=False)
     result["jsonl"] = "\n".join(json.dumps({"key": k, "value": v}) for k, v in keys.items())
-    if all(value == value.strip() for value in keys.values()):
+    if all(value == value.strip() and ":" not in key for key, value in keys.items()):
         result["ini"] = "\n".join(f"{k} = {v}".replace("\n", "\n  ") for k, v in keys.items())
     return result
 
 
 def stored(*paths: str, override: bool = False, **options: Any) -> dict[str, str]:
-    contents = read(Files(*paths, **options), b"/p/", override)
+    contents = read(Files(*paths, **options), b"", override)
     assert not contents.problems
-    return {key.decode()[3:]: value.decode() for key, value in pairs(contents).items()}
+    return {key.decode(): value.decode() for key, value in pairs(contents).items()}
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -111,8 +113,9 @@ def test_formats_and_layers(seed: int, tmp_path: Path, monkeypatch: pytest.Monke
         assert stored(path, key_template="{k}", value_field="v") == keys
 
         # Each key has its value in one layer, and may have another in the layers before it.
-        layers: list[dict[str, Any]] = [{"gone/a/b": "secret"}, {}, {}, {}]
-        layers[rng.randint(1, 3)]["gone"] = None
+        gone = rng.choice(["gone", "/gone", "gone/", "u://gone"])
+        layers: list[dict[str, Any]] = [{f"{gone}/{rng.choice(NAMES)}/b": "secret"}, {}, {}, {}]
+        layers[rng.randint(1, 3)][gone] = None
         for key, value in keys.items():
             last = rng.randrange(4)
             layers[last][key] = value
@@ -123,4 +126,5 @@ def test_formats_and_layers(seed: int, tmp_path: Path, monkeypatch: pytest.Monke
             saved(str(number), *rng.choice([*texts(rng, layer).items()]))
             for number, layer in enumerate(layers)
         ]
-        assert stored(*paths, override=True) == keys, layers
+        result = stored(*paths, override=True)
+        assert {key: value for key, value in result.items() if value != "{}"} == keys, layers

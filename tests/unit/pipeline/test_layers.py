@@ -202,6 +202,16 @@ RECORD = '{"key": "db/pw", "value": "x"}'
             {"l/0": "c", "l/1": "b", "l/2/d": "e"},
         ),
         ({"a.yml": "l: [a, b]", "b.yml": "l/1: null"}, {"l/0": "a"}),
+        ({"a.yml": "l: [a, b]", "b.yml": "l/n: y"}, {"l/0": "a", "l/1": "b", "l/n": "y"}),
+        ({"a.yml": "l: [a, b]", "b.env": "l/n=y\nl/0=c"}, {"l/0": "c", "l/1": "b", "l/n": "y"}),
+        ({"a.yml": "l: [a]\nl/n: x", "b.yml": "l/0: c"}, {"l/0": "c", "l/n": "x"}),
+        ({"a.yml": "l: [a, b]", "b.yml": "l: {n: y}"}, {"l/n": "y"}),
+        ({"a.yml": "/db: {pw: x}", "b.yml": "/db/pw: null"}, {}),
+        ({"a.yml": "/db/pw: x", "b.yml": "/db: null"}, {}),
+        ({"a.yml": "r: {/api: {pw: x}, a: 1}", "b.yml": "r: {/api/pw: null}"}, {"r/a": "1"}),
+        ({"a.yml": "r/http://a: x", "b.yml": "r: null"}, {}),
+        ({"a.yml": "r: {/a/b: 2}", "b.yml": "r: {/a: 1}"}, {"r//a": "1", "r//a/b": "2"}),
+        ({"a.yml": "a: 1", "b.yml": "a/: 2"}, {"a": "1", "a/": "2"}),
     ],
 )
 def test_layers_merge_by_the_final_key(files: dict, expected: dict[str, str]) -> None:
@@ -209,10 +219,29 @@ def test_layers_merge_by_the_final_key(files: dict, expected: dict[str, str]) ->
     assert merged(*files, lists="numbered") == expected
 
 
-@pytest.mark.parametrize("name", ["/db/pw", "/p/db/pw", "/p/db"])
+@pytest.mark.parametrize("name", ["/db/pw", "/p/db/pw", "/p/db", "/p"])
 def test_a_null_may_have_the_prefix(name: str) -> None:
     write_files(".", {"a.yml": "db: {pw: x}", "b.yml": f"{name}: null"})
     assert not pairs(read(Files("a.yml", "b.yml"), b"/p/", override=True))
+
+
+@pytest.mark.parametrize("prefix", [b"", b"/", b"/p/", b"p/"])
+@pytest.mark.parametrize("options", [{}, {"lists": "numbered"}, {"json_depth": 2}, {"exact": True}])
+def test_override_changes_no_key_of_a_single_file(prefix: bytes, options: dict) -> None:
+    for name in "/p", "/p/", "/", "//", "", "/p//a", "//a", "/a", "p", "/p/p", "/p/p/a":
+        for value in "x", "null", "[x]", "{}", "{db: {pw: x}}", "{/p/a: x, /b: y}":
+            Path("a.yml").write_text(f"'{name}': {value}")
+            plain, layered = (read(Files("a.yml", **options), prefix, on) for on in (False, True))
+            assert pairs(layered) == pairs(plain), (name, value)
+            assert layered.problems == plain.problems, (name, value)
+
+
+@pytest.mark.parametrize("layer", ["l/0: y", "l/0/pw: null"])
+def test_a_list_that_is_one_value_has_no_items_to_override(layer: str) -> None:
+    write_files(".", {"a.yml": "l: [{pw: x}]", "b.yml": f"\n{layer}", "c.yml": "l/note: y"})
+    with pytest.raises(SourceError, match=r"b\.yml:2: .* one value"):
+        merged("a.yml", "b.yml")
+    assert merged("a.yml", "c.yml") == {"l": '[{"pw":"x"}]', "l/note": "y"}
 
 
 def test_a_file_in_a_folder_patches_only_its_own_rows() -> None:
@@ -230,8 +259,9 @@ def test_a_layer_leaves_no_gap_in_a_list() -> None:
 def test_the_lists_of_the_merged_source(exact: bool) -> None:
     write_files(".", {"a.yml": "l: [a, b, c]\ngone: [a]", "b.yml": "l: [[], [d]]\ngone: null"})
     contents = read(Files("a.yml", "b.yml", lists="numbered", exact=exact), b"/p/", override=True)
-    assert contents.lists == {b"/p/l": 2, b"/p/l/0": 0, b"/p/l/1": 1}
-    assert not read(Files("a.yml")).lists
+    assert contents.lists == {b"/p/l": 2, b"/p/l/0": 0, b"/p/l/1": 1, b"/p/gone": 0}
+    assert read(Files("b.yml", lists="numbered", exact=exact)).lists[b"gone"] == 0
+    assert not read(Files("a.yml", "b.yml"), override=True).lists
 
 
 # --- Spring's profiles ----------------------------------------------------------------------------
@@ -264,3 +294,16 @@ def test_a_mistyped_profile_publishes_no_defaults() -> None:
     write_files("c", PROFILES)
     with pytest.raises(SourceError, match="profile dokcer; the source has docker, x, y, z"):
         merged("c", documents=["dokcer"])
+
+
+@pytest.mark.parametrize(
+    "setting",
+    ["spring.profiles.group.prod: db", "spring: {profiles: {include: [db]}}"],
+)
+def test_a_profile_that_spring_would_add_must_be_chosen_too(setting: str) -> None:
+    first = f"pw: default\n{setting}\nspring.profiles.group.dev: other"
+    write_files("c", {"a.yml": first, "b.yml": "spring.profiles: prod\n---\nspring.profiles: db"})
+    with pytest.raises(SourceError, match=r"a\.yml:2: .* add db to") as raised:
+        validate(Files("c", documents=["prod"]), override=True)
+    assert len(raised.value.problems) == 1
+    assert merged("c", documents=["prod", "db"])["b/spring.profiles"] == "db"

@@ -160,6 +160,28 @@ def test_a_source_without_keys() -> None:
         ({}, Files("c", ignore=["app.yml", "c/app-*"]), "c/app-* matches no file"),
         ({".kvnode.yml": "ignore: [c/app.yml]"}, Files("c"), "c/app.yml matches no file"),
         ({".kvnode.yml": "ignore: [./app.yml]"}, Files("c"), "./app.yml matches no file"),
+        *(
+            ({".kvnode.yml": f"ignore: ['{pattern}']"}, Files("c"), f"{pattern} matches no file")
+            for pattern in (
+                "../c/app.yml",
+                "**/c/app.yml",
+                "d\\a.yml",
+                "a.yml,b.yml",
+                "a.yml b.yml",
+            )
+        ),
+        (
+            {"d/a.yml": "a: 1", "d/.kvnode.yml": "ignore: [c/d/a.yml]"},
+            Files("c/d"),
+            "c/d/a.yml matches no file",
+        ),
+        ({".kvnode.yml": "ignore: ['a[b']"}, Files("c"), "a[b: a bracket"),
+        ({".kvnode.yml": "ignore: ['[[:space:]]']"}, Files("c"), "the classes are alnum"),
+        *(
+            ({name: ""}, Files("c"), "rename this file")
+            for name in (".kvnode.yml.txt", ".Kvnode.yml", ".kvnode.json", ".kvnodeignore")
+        ),
+        ({"web.config": "<configuration/>"}, Files("c/web.config"), "`yq "),
         ({".kvnode.yml": "ignore: [app.yml]"}, Files("c/app.yml"), "it is named"),
         ({".kvnode.yaml": ""}, Files("c/app.yml"), "rename this file"),
         ({".kvnode.yaml": "", ".kvnode.yml": ""}, Files("c", format="files"), "rename this file"),
@@ -179,8 +201,10 @@ def test_likely_mistakes_are_errors(files: dict, source: Files, expected: str) -
 
 
 def test_patterns_that_change_nothing_are_no_mistakes() -> None:
-    write_files("c", {"a.yml": "a: 1", "d/b.yml": "b: 1", ".kvnode.yml": "ignore: [absent.yml]"})
-    assert validate(Files("c", ignore=["d", "d/b.yml", "*.md"])).keys == 1
+    options = r"ignore: [absent.yml, local/a.yml, e/c/a.yml, 'my file', '\#*', '# a, b']"
+    write_files("c", {"a.yml": "a: 1", "d/b.yml": "b: 1", ".kvnode.yml": options})
+    write_files("c", {".kvnode.yml.swp": ""})
+    assert validate(Files("c", ignore=["d", "d/b.yml", "*.md", "*.yml.bak"])).keys == 1
 
 
 @pytest.mark.parametrize("extension", ["yml", "properties", "jsonl"])
@@ -193,3 +217,57 @@ def test_profiles_in_a_folder(extension: str) -> None:
             validate(source, override=True)
     for source in [base, profile], [f"./{profile}", base]:
         assert not validate(source, override=True).warnings
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "in_folder", "when_named"),
+    [
+        ("prod.yaml", "values.yaml", False, False),
+        ("custom.yml", "default.yml", False, False),
+        ("App-Prod.yml", "app.yml", False, False),
+        ("dev.yml", "prod.yml", False, True),
+        ("dev/a.yml", "prod/a.yml", False, True),
+        ("10-b.yml", "9-a.yml", False, True),
+        ("10-app-b.yml", "20-app.yml", True, True),
+        ("2027-01-05.yml", "2027-01-06.yml", True, True),
+        ("base.yml", "prod.yml", True, True),
+        ("app.yml", "app_prod.yml", True, True),
+        ("z.yml", "prod/a.yml", True, True),
+    ],
+)
+def test_names_must_show_the_order(
+    first: str, second: str, in_folder: bool, when_named: bool
+) -> None:
+    folder = Files("c", file_names=False)
+    write_files("c", {first: "a: 1", second: "a: 1"})
+    assert validate(folder, override=True).keys == 1
+    write_files("c", {second: "a: 2"})
+    for source, is_accepted in (folder, in_folder), ([f"c/{first}", f"c/{second}"], when_named):
+        if is_accepted:
+            assert validate(source, override=True).keys == 1
+        else:
+            with pytest.raises(SourceError, match=f"{second}: it would override c/{first}"):
+                validate(source, override=True)
+
+
+def test_defaults_that_would_restore_a_removed_key() -> None:
+    write_files(".", {"a.yml": "pw: 1", "c/app-prod.yml": "pw: null", "c/app.yml": "pw: 2"})
+    with pytest.raises(SourceError, match="it would override"):
+        validate(Files("a.yml", "c", file_names=False), override=True)
+
+
+def test_a_hidden_layer_is_not_passed_over() -> None:
+    write_files("c", {".env": "PW=default", ".env.production": "PW=real", ".env.example": "PW="})
+    with pytest.raises(SourceError, match=r"\.env\.production: .* name it") as raised:
+        validate("c", override=True)
+    assert len(raised.value.problems) == 1
+    for source in Files("c", ignore=".env.production"), ["c", "c/.env.production"]:
+        assert validate(source, override=True).keys == 1
+
+
+def test_a_schema_judges_a_number_that_no_double_holds() -> None:
+    Path("a.yml").write_text("a: x\ncommit: 1234e56789")
+    assert validate("a.yml", schema={"properties": {"commit": {"minimum": 1e300}}}).keys == 2
+    for rule in {"type": ["string", "null"]}, {"maximum": 1e300}:
+        with pytest.raises(SourceError, match=r"a\.yml:2: commit does not match"):
+            validate("a.yml", schema={"properties": {"commit": rule}})

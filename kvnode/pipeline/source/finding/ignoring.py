@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from kvnode.pipeline.errors import OptionError
+from kvnode.pipeline.errors import OptionError, one_line
 from kvnode.pipeline.pattern_limits import check_size, with_time_limit
 
 _TOKEN = re.compile(
@@ -28,10 +28,7 @@ class IgnoreRules:
 
     def __init__(self, patterns: Sequence[str]) -> None:
         check_size(patterns, "ignore")
-        try:
-            self._rules = [(text, _compile(text)) for text in patterns if text[:1] not in "#"]
-        except (re.error, KeyError) as error:
-            raise OptionError(f"invalid pattern to ignore: {error}") from None
+        self._rules = [(text, _compile(text)) for text in patterns if text[:1] not in "#"]
         self._matching = with_time_limit(self._find_matching, "the patterns to ignore")
         self._used: set[str] = set()
         self.ignored: list[str] = []
@@ -54,13 +51,17 @@ class IgnoreRules:
         return [text for text, rule in self._rules if rule.fullmatch(marked)]
 
 
-def _compile(pattern: str) -> re.Pattern[str]:
+def _compile(text: str) -> re.Pattern[str]:
     """The result matches a path that is followed by \\0 for a folder, or \\1 for a file."""
-    pattern = re.sub(r"(\\.)| +\Z", r"\1", pattern.removeprefix("!"))
+    pattern = re.sub(r"(\\.)| +\Z", r"\1", text.removeprefix("!"))
     end = "\0" if pattern.endswith("/") else "[\0\1]"
     pattern = pattern.removesuffix("/")
     start = "" if "/" in pattern else _WILDCARDS["folders"]
-    return re.compile(start + _TOKEN.sub(_translate, pattern.removeprefix("/")) + end, re.DOTALL)
+    try:
+        return re.compile(start + _TOKEN.sub(_translate, pattern.removeprefix("/")) + end, re.S)
+    except (re.error, KeyError) as error:
+        reason = getattr(error, "msg", f"the classes are {', '.join(_CLASSES)}")
+        raise OptionError(f"invalid pattern to ignore: {one_line(text)}: {reason}") from None
 
 
 def _translate(token: re.Match[str]) -> str:

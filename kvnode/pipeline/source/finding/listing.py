@@ -15,7 +15,7 @@ from kvnode.base.errors import command_line_text
 from kvnode.pipeline.errors import OptionError, PipelineError, one_line
 from kvnode.pipeline.formats import tree
 from kvnode.pipeline.source.finding.ignoring import IgnoreRules
-from kvnode.pipeline.source.finding.search import MISNAMED_OPTIONS_FILE, FileFinder, Found
+from kvnode.pipeline.source.finding.search import FileFinder, Found, options_files
 from kvnode.pipeline.source.options import (
     NO_OPTIONS,
     OPTIONS_FILE,
@@ -27,7 +27,12 @@ from kvnode.pipeline.source.options import (
 )
 from kvnode.pipeline.source.parsing.settings import read_map
 
-_BELOW_THE_SOURCE = "it takes paths below a source folder, and --exclude takes keys"
+_BELOW_THE_SOURCE = (
+    "it takes paths below a source folder, one in each pattern and with forward slashes, "
+    "and --exclude takes keys"
+)
+_NO_PATH = re.compile(r"(^!?|/)\.\.?/|^~/|\w\\\S|,|^\s|\.\w+[\s;]+\S")
+"""A path from another folder, a path as on Windows, or several paths in one pattern."""
 
 
 @dataclass
@@ -63,25 +68,22 @@ def list_files(files: Files, shape: Shape) -> Listing:
     listing.shape.check()
     for path in finder.paths:
         if path in rules:
-            path_rules, own_patterns = rules[path]
-            listing.files += finder.files_in(path, path_rules, bool(listing.shape.key_template))
-            # The file may name what is not there yet. But these two forms can never match.
-            mistaken = "./", os.path.basename(os.path.abspath(path)) + "/"
-            for pattern in own_patterns:
-                is_absent = not os.path.isdir(os.path.join(path, mistaken[1]))
-                if pattern.lstrip("!/").startswith(mistaken[: 1 + is_absent]):
-                    reason = f"ignore: {pattern} matches no file; {_BELOW_THE_SOURCE}"
-                    finder.refuse(os.path.join(path, OPTIONS_FILE), reason)
+            listing.files += finder.files_in(path, rules[path][0], bool(listing.shape.key_template))
             continue
         listing.piped |= path == STDIN or not os.path.isfile(path)
         name = "" if path == STDIN else os.path.basename(path)
         if name and rules[folders[path]][0].ignores(name):
             finder.refuse(path, "it is named, but matches a pattern to ignore; omit one of them")
         listing.files.append(Found(path, name if files.format == "files" else ""))
+    for folder, (folder_rules, own_patterns) in rules.items():
+        for pattern in own_patterns:
+            if not folder_rules.has_used(pattern) and _is_mistaken(pattern, folder):
+                reason = f"ignore: {pattern} matches no file; {_BELOW_THE_SOURCE}"
+                finder.refuse(os.path.join(folder, OPTIONS_FILE), reason)
     unused = [
         pattern
         for pattern in files.shape.ignore
-        if not re.fullmatch(r"(\*\.\w+)?", pattern)  # a source need not have each type of file
+        if not re.fullmatch(r"(\*(\.\w+)+)?", pattern)  # a source need not have each file type
         and not any(folder_rules.has_used(pattern) for folder_rules, _ in rules.values())
     ]
     if unused and not finder.problems:
@@ -93,18 +95,30 @@ def list_files(files: Files, shape: Shape) -> Listing:
     return listing
 
 
+def _is_mistaken(pattern: str, folder: str) -> bool:
+    """Returns whether a pattern is no path below `folder`, and so names no file that may come."""
+    parts = pattern.lstrip("!/").removeprefix("**/").split("/")
+    starts = ("/".join(parts[:end]) for end in range(1, len(parts)))
+    whole = os.path.abspath(folder)
+    return not pattern.startswith("#") and bool(
+        _NO_PATH.search(pattern)
+        or any(whole.endswith(f"/{s}") and not os.path.isdir(f"{whole}/{s}") for s in starts)
+    )
+
+
 def _folder_options(folder: str, finder: FileFinder) -> Shape:
     """Errors: PipelineError, OSError."""
     finder.links.record_volume(folder)
-    if os.path.lexists(misnamed := os.path.join(folder, MISNAMED_OPTIONS_FILE)):
-        finder.refuse(misnamed, f"options are read only from {OPTIONS_FILE}; rename this file")
     path = os.path.join(folder, OPTIONS_FILE)
+    for other in options_files(folder):
+        if other != path:
+            finder.refuse(other, f"options are read only from {OPTIONS_FILE}; rename this file")
     if os.path.lexists(path):
         return _read_options(path) if finder.admit_named_path(path) else NO_OPTIONS
     above = Path(os.path.abspath(folder))
     while above != above.parent and not os.path.exists(above / ".git"):
         above = above.parent
-        for other in filter(os.path.exists, (above / OPTIONS_FILE, above / MISNAMED_OPTIONS_FILE)):
+        for other in options_files(str(above)):
             finder.refuse(
                 os.path.relpath(other),
                 "these options would not be used, because they are above the source; import "

@@ -26,8 +26,8 @@ from kvnode.pipeline.source.finding.ignoring import IgnoreRules
 from kvnode.pipeline.source.finding.swapped_links import SourceLinks
 from kvnode.pipeline.source.options import OPTIONS_FILE
 
-MISNAMED_OPTIONS_FILE = ".kvnode.yaml"
 HIDDEN = "left out (hidden)"
+_LIKE_OPTIONS = re.compile(r"\.kvnode(\..*|[-_]?ignore|rc)?", re.IGNORECASE)
 _OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")  # as from a shell's <(...)
 _LICENCE_FILE = r"(([a-z]+-|un)?(licen[cs]e|copying|notice)|licen[cs]es(?=/))"
 _LICENCE_NAME = r"(apache|bsd|cc0|cc-by|[al]?gpl|lesser|mit|mpl|odbl|\d\.\d)([-\w]|\.\d)*"
@@ -67,8 +67,23 @@ def is_bookkeeping(name: str) -> bool:
     Kubernetes keeps the real files of a mounted ConfigMap in folders such as ..data, and links to
     them. Reading those folders would give each file again.
     """
-    reserved = ".git", LOST_AND_FOUND, OPTIONS_FILE, MISNAMED_OPTIONS_FILE
-    return name in reserved or name.startswith("..")
+    is_options = bool(_LIKE_OPTIONS.fullmatch(name))
+    return is_options or name in (".git", LOST_AND_FOUND) or name.startswith("..")
+
+
+def options_files(folder: str) -> list[str]:
+    """Returns the paths of the files in a folder that are meant as options, whatever their name.
+
+    Beside the real file, .kvnode.yml.bak is only a copy.
+    """
+    try:
+        names = sorted(filter(_LIKE_OPTIONS.fullmatch, os.listdir(folder or os.curdir)))
+    except OSError:  # a folder may allow access to its files, but no listing
+        names = [OPTIONS_FILE] if os.path.lexists(os.path.join(folder, OPTIONS_FILE)) else []
+    if OPTIONS_FILE in names:
+        names = [name for name in names if not name.startswith(OPTIONS_FILE + ".")]
+    paths = [os.path.join(folder, name) for name in names]
+    return [path for path in paths if not os.path.isdir(path)]
 
 
 def unreadable(path: str, cause: str | OSError) -> Problem:
@@ -208,9 +223,9 @@ class FileFinder:
                 "this git submodule is not checked out; "
                 "run `git submodule update --init --recursive`",
             )
-        for name in () if is_top else {OPTIONS_FILE, MISNAMED_OPTIONS_FILE}.intersection(names):
+        for path in () if is_top else options_files(folder):
             self.refuse(
-                os.path.join(folder, name),
+                path,
                 "these options count only at the top of a source; move them there, or import "
                 "this folder by itself",
             )

@@ -20,6 +20,7 @@ from kvnode.pipeline.source.parsing.invisible_characters import check_names
 _ACTIVATION = re.compile(
     r"spring\.(profiles|config\.activate\.on[-_]?(profile|(.*)))(\[\d+\])?", re.I
 )
+_ADDITION = re.compile(r"spring\.profiles\.(?:include|group\.(.+?))(\[\d+\])?", re.I)
 
 
 def parse_settings(source: Input, format: str) -> Parsed:
@@ -81,27 +82,52 @@ def choose_documents(
     named: set[str] = set()
     if profiles:
         for number, root in enumerate(roots, 1):
-            conditions = [*_conditions(root, "")]
+            conditions = [*_conditions(root)]
             named.update(term.lstrip("!") for terms in conditions for term in terms)
             if not conditions or any(
                 all((term.lstrip("!") in profiles) != term.startswith("!") for term in terms)
                 for terms in conditions
             ):
                 numbers.append(number)
+                named |= _check_additions(root, profiles)
         numbers = sorted(set(numbers))
     return [roots[number - 1] for number in numbers], named
 
 
-def _conditions(node: Node, path: str) -> Iterator[list[str]]:
+def _conditions(root: Node) -> Iterator[list[str]]:
     """Yields ["a"] and ["b", "!c"] for a document whose profiles are `a | b & !c`."""
-    if node.kind is MAP:
-        for name, child in node.value.items():
-            if path or name.startswith("spring"):
-                yield from _conditions(child, f"{path}.{name}" if path else name)
-    elif activation := _ACTIVATION.fullmatch(path):
-        for item in node.value if node.kind is LIST else [node]:
+    for path, item in _spring_settings(root):
+        if activation := _ACTIVATION.fullmatch(path):
             if activation[3] or not isinstance(item.value, str) or "(" in item.value:
                 reason = "this condition is not supported, so give --documents only numbers"
                 raise FormatError(item.line, reason)
             for alternative in re.split("[,|]", item.value.replace(" ", "")):
                 yield alternative.split("&")
+
+
+def _check_additions(root: Node, chosen: set[str]) -> set[str]:
+    """Raises FormatError if `include` or a chosen group adds a profile that is not chosen.
+
+    Other files may have documents for that profile, and they may have been read already.
+    Returns the chosen profiles that these settings name.
+    """
+    named = set()
+    for path, item in _spring_settings(root):
+        addition = _ADDITION.fullmatch(path)
+        if addition and (not addition[1] or addition[1] in chosen):
+            added = set(str(item.value).replace(",", " ").split())
+            if missing := ",".join(sorted(added - chosen)):
+                reason = f"Spring would activate more profiles; add {missing} to --documents"
+                raise FormatError(item.line, reason)
+            named |= added | {addition[1]} & chosen
+    return named
+
+
+def _spring_settings(node: Node, path: str = "") -> Iterator[tuple[str, Node]]:
+    """Yields each value or list's item below `spring`, with its dotted name."""
+    if node.kind is MAP:
+        for name, child in node.value.items():
+            if path or name.startswith("spring"):
+                yield from _spring_settings(child, f"{path}.{name}" if path else name)
+    else:
+        yield from ((path, item) for item in (node.value if node.kind is LIST else [node]))

@@ -123,7 +123,8 @@ class RecordBuilder:
         if self._options.override:
             # Settings are merged first, and get their records after all other files. So the
             # numbers of the files tell which value is later, and the order of arrival does not.
-            self.overridden.add((min(earlier.file, later.file), max(earlier.file, later.file)))
+            if earlier.value != later.value:
+                self.overridden.add((min(earlier.file, later.file), max(earlier.file, later.file)))
             return later if later.file >= earlier.file else earlier
         advice = REMOVE_OR_OVERRIDE
         if later.file in self.tables:

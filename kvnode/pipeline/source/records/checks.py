@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
-from pathlib import Path
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from kvnode.pipeline.formats.reading import FormatError
 from kvnode.pipeline.keys import printable
@@ -25,6 +24,7 @@ ENCRYPTED_VALUE = (
     "this value is encrypted, as with Spring's {cipher}, and kvnode does not decrypt it; "
     "if your program does, add --allow-encrypted"
 )
+_WORDS_OF_DEFAULTS = {"base", "common", "default", "defaults", "values"}
 
 
 def check_settings(
@@ -67,18 +67,49 @@ def check_settings(
     return encrypted, warnings.lines()
 
 
-def check_order(overridden: Iterable[tuple[int, int]], problems: Problems) -> None:
-    """Refuses general settings that override those of a profile, instead of the other way round.
+def check_order(
+    overridden: Iterable[tuple[int, int]], names: Mapping[int, str], problems: Problems
+) -> None:
+    """Refuses a file that overrides another only because of how their names are sorted.
 
-    A folder and a shell's * both list app-prod.yml before app.yml. So the defaults in app.yml would
-    replace the values for production.
+    A folder and a shell's * both list app-prod.yml before app.yml, whose defaults would then win.
+    In a folder, the names must show that the order is meant. Named files may be in the user's own
+    order, so they are refused only if their names show the opposite.
+
+    names: the path of each file below its source folder, or "" if it was named.
     """
     for earlier, later in sorted(overridden):
-        profile, base = problems.paths[earlier], problems.paths[later]
-        is_listed = profile < base and profile.rpartition("/")[0] == base.rpartition("/")[0]
-        if is_listed and re.match(re.escape(Path(base).stem) + "[-._]", Path(profile).stem):
-            reason = (
-                f"it would override {profile}, because it is read later; name the files in order, "
-                "with the defaults first. If this order is meant, write ./ before one of the paths"
-            )
+        first, second = problems.paths[earlier], problems.paths[later]
+        differing = zip(first.split("/"), second.split("/"), strict=False)
+        a, b = next(((a, b) for a, b in differing if a != b), ("", ""))
+        if a >= b or _is_numbered_before(a, b):
+            continue
+        advice = "name the files in order, with the defaults first"
+        if first.removesuffix(names[earlier]) == second.removesuffix(names[later]):
+            is_above = second.startswith(first.removesuffix(a) + b + "/")  # files precede folders
+            is_meant = is_above or _is_more_general(a, b)
+            advice += ", or number them"
+        else:
+            are_siblings = first.removesuffix(a) == second.removesuffix(b)
+            is_meant = not (are_siblings and not names[earlier] and _is_more_general(b, a))
+            advice += ". If this order is meant, write ./ before one of the paths"
+        if not is_meant:
+            reason = f"it would override {first}, because it is read later; {advice}"
             problems.add(later, FormatError(0, reason), is_fatal=True)
+
+
+def _is_numbered_before(first: str, second: str) -> bool:
+    """Returns whether two names first differ in a number, which is lower in `first`."""
+    for a, b in zip(re.split("([0-9]+)", first), re.split("([0-9]+)", second), strict=False):
+        if a != b:
+            return a.isdecimal() and b.isdecimal() and int(a) < int(b)
+    return False
+
+
+def _is_more_general(first: str, second: str) -> bool:
+    """Returns True for app.yml and app-prod.yml, and for base.yml and prod.yml."""
+    a, b = (
+        set(re.findall(r"[^\W_]+", re.sub(r"\.\w+$", "", name).lower())) - _WORDS_OF_DEFAULTS
+        for name in (first, second)
+    )
+    return a < b

@@ -21,6 +21,7 @@ from kvnode.pipeline.formats.tree import (
     BINARY,
     LIST,
     MAP,
+    NULL,
     TOO_DEEP,
     Node,
     as_json,
@@ -87,6 +88,8 @@ def flatten(
                 levels = plain_levels
                 if parent.kind is MAP and (node.has_typed_name or "/" in text or "~" in text):
                     levels = _levels_of(key[len(folder) :], node, is_exact) + above
+                if node.kind is NULL and shape.has_numbered_lists:  # it may have been a list
+                    result.lists.append((key, Node(LIST, [], node.file, node.line)))
                 value = node.value
                 if type(value) is str and not is_exact:
                     kind = GUESS if node.file in untyped_files else kind_of_scalar(node)

@@ -32,7 +32,7 @@ _SETTINGS = set(detection.SETTINGS)
 _WHOLE_PREFIX = b""
 _BEFORE_ALL_FILES = -1
 _PRUNE_REFUSAL = (
-    "a file gave no keys, and the prune would delete keys that it may have held; "
+    "a file gave no keys, and the import would delete keys that it may have held; "
     "repair the file. Deleting or ignoring it lets its keys be deleted"
 )
 _LAYER_REFUSAL = (
