@@ -219,6 +219,7 @@ SAFEGUARD_FLAGS = (
 ALLOW_EMPTY_PARTS = switch(
     "allow-empty",
     "Accept tables and JSONL files without rows, and prune their former rows. "
+    "With --format files, let an empty file replace a value. "
     "A source without any key also needs --max-deletes",
 )
 WRITE_FLAGS = (

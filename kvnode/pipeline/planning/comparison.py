@@ -65,11 +65,13 @@ class Target:
         """Whether a key may be deleted because the source lacks it."""
         return self.prune or bool(self.list_items)
 
-    def owns(self, key: bytes) -> bool:
+    def owns(self, stored: KeyValue) -> bool:
         """Returns whether a key is deleted if the source lacks it, unless it is protected."""
-        if key in self.spared:
+        if stored.key in self.spared:
             return False
-        return self.prune or (bool(self.list_items) and key in self.list_items)
+        return self.prune or (
+            bool(self.list_items) and self.list_items.owns(stored.key, stored.value)
+        )
 
 
 def existence_guards(changes: list[Change]) -> list[RangeGuard]:
@@ -182,7 +184,7 @@ class Comparison:
             for stored in chain.from_iterable(pages):
                 key = stored.key
                 if key in in_source or (
-                    target.owns(key) and not stored.lease and key not in target.exclusions
+                    target.owns(stored) and not stored.lease and key not in target.exclusions
                 ):
                     yield stored
 
@@ -244,7 +246,7 @@ class Comparison:
                     if stored.lease:
                         self._warn(key, _STAYS_LEASED if target.skip_existing else _LOSES_LEASE)
                     record = next(remaining, None)
-                elif not protected and target.owns(key):
+                elif not protected and target.owns(stored):
                     changes.append(replacement(stored, None))
                 else:
                     foreign.add(key)

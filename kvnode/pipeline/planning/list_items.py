@@ -19,14 +19,18 @@ class ListItems:
 
     def __init__(self, lists: Iterable[bytes] = ()) -> None:
         self.lists = sorted(lists)
+        self._keys = set(self.lists)
         self._folders = {key + b"/" if key else b"" for key in self.lists}
-        # The range of each list that is not inside another's. The colon follows the digits.
+        # The ranges of each list's own key and of its items, unless they are inside another's.
+        # The colon follows the digits.
+        ranges = [(key, key + b"\0") for key in self.lists if key]
+        ranges += [(folder + b"0", folder + b":") for folder in self._folders]
         self._starts: list[bytes] = []
         self._ends: list[bytes] = []
-        for start in sorted(folder + b"0" for folder in self._folders):
+        for start, end in sorted(ranges, key=lambda pair: (pair[0], pair[1].endswith(b"\0"))):
             if not self._ends or self._ends[-1] <= start:
                 self._starts.append(start)
-                self._ends.append(start[:-1] + b":")
+                self._ends.append(end)
 
     def __bool__(self) -> bool:
         """Whether there is a list."""
@@ -34,6 +38,10 @@ class ListItems:
 
     def __contains__(self, key: bytes) -> bool:
         return any(key[: number.start()] in self._folders for number in _NUMBER.finditer(key))
+
+    def owns(self, key: bytes, value: bytes) -> bool:
+        """Returns whether a stored key is an item, or the [] that --exact stores for a list."""
+        return key in self or (value == b"[]" and key in self._keys)
 
     def ranges(self, start: bytes, end: bytes | None) -> dict[bytes, bytes]:
         """Returns disjoint ranges that hold all items in [start, end): each one's end by its start.

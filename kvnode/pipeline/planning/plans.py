@@ -67,7 +67,6 @@ from kvnode.pipeline.source.kinds import Source, Store, is_nested, read_source, 
 from kvnode.pipeline.source.options import PathName
 from kvnode.pipeline.source.schema import Schema
 from kvnode.pipeline.store_reader import StoreReader, despite_compactions, open_reader
-from kvnode.pipeline.warning_lines import WarningLines
 
 RETRIES_MAX = 5
 
@@ -318,11 +317,7 @@ class Plan:
         self.result: Result | None = None
         self.leased: int = contents.leased
         self.skipped: list[Problem] = contents.problems
-        self.warnings: list[str] = [
-            *contents.warnings,
-            *self._comparison.warnings(),
-            *self._empty_file_warnings(),
-        ]
+        self.warnings: list[str] = [*contents.warnings, *self._comparison.warnings()]
         if self.summary and not review:
             self.warnings += self._exclusion_warnings()
 
@@ -488,13 +483,14 @@ class Plan:
             reason = reason_of(writer.uncertain_error or error)
             raise kind(f"{outcome}: {reason}", result) from error
 
-    def _empty_file_warnings(self) -> list[str]:
-        warnings = WarningLines()
-        if empty_files := self._contents.empty_files:
-            for change in self.changes():
-                if change.previous and (path := empty_files.get(change.key)):
-                    warnings.add(place(path), "it is empty, and replaces a value that is not")
-        return warnings.lines()
+    def _check_empty_files(self, comparison: Comparison) -> None:
+        """A failed `sops -d` leaves an empty file, which must not replace a password."""
+        for change in comparison.changes if self._contents.empty_files else ():
+            if change.previous and (path := self._contents.empty_files.get(change.key)):
+                raise PipelineError(
+                    f"{place(path)}: it is empty, and would replace a value that is not; "
+                    "if that is intended, add --allow-empty"
+                )
 
     def _exclusion_warnings(self) -> list[str]:
         unmatched = self._target.exclusions.warnings(from_files=self._contents.exclude)
@@ -552,9 +548,14 @@ class Plan:
         check_switches(atomic=safeguards.atomic, allow_empty_source=safeguards.allow_empty_source)
         if safeguards.if_revision is not None:
             self._check_since(comparison, safeguards.atomic, safeguards.if_revision)
+        if not safeguards.allow_empty_source:
+            self._check_empty_files(comparison)
+        deleted = (change.key for change in comparison.changes if change.action == "deleted")
+        # A file that is only `admins: []` gives no keys, but does say that the items must go.
+        emptied = ListItems(key for key, count in self._contents.lists.items() if not count)
         self._contents.keyless_files.check(
             self.prefix,
-            deleted=(change.key for change in comparison.changes if change.action == "deleted"),
+            deleted=(key for key in deleted if self._target.prune or key not in emptied),
             written=((record.key, record.file) for record in comparison.written_records()),
             # For an empty source, the next check names all flags that are missing.
             allow_empty=safeguards.allow_empty_source or not self._contents.records.item_count,
@@ -584,7 +585,8 @@ class Plan:
                 needs_limit = limit is None and not self._is_rollback
                 check_empty_source(deleted, safeguards.allow_empty_source, needs_limit)
             elif limit is None:
-                check_default_limit(deleted, existing, self._contents)
+                is_mistyped = self._target.prune and bool(self._target.exclusions.warnings())
+                check_default_limit(deleted, existing, self._contents, is_mistyped)
         if limit is not None:
             check_limit(deleted, existing, limit)
 

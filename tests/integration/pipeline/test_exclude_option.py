@@ -58,3 +58,12 @@ def test_more_patterns_than_an_atomic_import_allows(store: StoreUnderTest) -> No
         assert "129 patterns to exclude" in store.refused(f"import {source}")
         store.run(f"import {source} --no-atomic")
     assert "1 unchanged" in store.run(f"import {source}")
+
+
+@on_one_store
+def test_a_mistyped_pattern_lets_a_prune_delete_nothing(store: StoreUnderTest) -> None:
+    store.put({"/p/a": "1", "/p/manual/x": "1"})
+    write_files(".", {"a.yml": "a: 1"})
+    command = "import a.yml --prefix /p/ --prune --exclude manaul"
+    assert "but a pattern to exclude matches no key" in store.refused(command)
+    assert "1 deleted" in store.run(f"{command} --max-deletes 1")

@@ -48,7 +48,7 @@ def test_an_item_inherits_no_field_of_the_one_that_it_replaces(store: StoreUnder
 @on_one_store
 def test_an_empty_list_loses_all_items(store: StoreUnderTest) -> None:
     shorten(store, "admins: []")
-    assert "a file gave no keys" in store.refused(f"import {FLAGS}")
+    assert "add --allow-empty and --max-deletes 3" in store.refused(f"import {FLAGS}")
     write_files(".", {"a.yml": "admins: []\nport: 80"})
     store.run(f"import {FLAGS} --max-deletes 3")
     assert store.contents() == {"/p/port": "80"}
@@ -64,6 +64,15 @@ def test_a_null_in_place_of_a_list_leaves_no_items(store: StoreUnderTest) -> Non
     write_files(".", {"b.yml": "admins: null"})
     store.run(f"import {FLAGS} b.yml --override --max-deletes 3")
     assert store.contents() == {"/p/port": "80"}
+
+
+@on_one_store
+def test_the_first_item_replaces_the_key_of_an_empty_list(store: StoreUnderTest) -> None:
+    store.put({"/p/other": "kept"})
+    for text in "l: []\nl-1: []\nz: 1", "l: [a]\nl-1: []\nother: [b]\nz: 1":
+        write_files(".", {"a.yml": text})
+        store.run(f"import {FLAGS} --exact")
+    assert [*store.contents()] == ["/p/l-1", "/p/l/0", "/p/other", "/p/other/0", "/p/z"]
 
 
 @on_one_store
