@@ -7,10 +7,12 @@ other than text are printed as JSON, and those without a spelling are an error.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, MappingView
+from collections.abc import Callable, Iterable, MappingView
+from functools import wraps
 from typing import Any
 
 from jinja2 import Undefined
+from jinja2.filters import FILTERS
 
 from kvnode.sidecar.conversions import UnfitValueError
 
@@ -39,5 +41,26 @@ def printed(value: object) -> str:
     return to_json(value)
 
 
-PRINTING = {"tojson": to_json, "string": printed}
+def _on_printed(apply: Callable[..., str]) -> Callable[..., str]:
+    """Returns a filter for text that takes any value in the spelling of `printed`."""
+    at = int(hasattr(apply, "jinja_pass_arg"))  # such a filter first gets its context
+
+    @wraps(apply)
+    def with_text(*args: Any, **more: Any) -> str:
+        return apply(*args[:at], printed(args[at]), *args[at + 1 :], **more)
+
+    return with_text
+
+
+def _format(pattern: object, *args: object, **named: object) -> str:
+    def spell(value: object) -> object:
+        return value if type(value) in (int, float) else printed(value)
+
+    spelled = {name: spell(value) for name, value in named.items()}
+    return printed(pattern) % (spelled or tuple(map(spell, args)))
+
+
+_FOR_TEXT = "capitalize center indent lower replace title trim truncate upper wordwrap"
+PRINTING = {name: _on_printed(FILTERS[name]) for name in _FOR_TEXT.split()}
+PRINTING |= {"tojson": to_json, "string": printed, "format": _format}
 """The filters that replace Jinja2's."""

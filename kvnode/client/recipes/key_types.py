@@ -21,6 +21,7 @@ holds for any prefix. The parts that it doesn't reach are names.
 
 RUNS is for a value in JSON, which has only a string for the no in `[no]`. Among its strings that
 would have a type without quotes, it counts in turn those that had quotes, and those that had none.
+A number with an exponent counts too, as one without quotes if it came from YAML.
 
 For example, `a.io/scrape: no` in the second item of the list jobs is the key jobs/1/a.io/scrape,
 with the metadata t1b/.i
@@ -72,6 +73,11 @@ def spelling_of(text: str) -> Spelling:
     """Returns what `text` is if it stands in YAML without quotes."""
     match = _SPELLINGS.fullmatch(text)
     return _SPELLING_OF_GROUP[match.lastindex or 0 if match else 0]
+
+
+def has_exponent(number: str) -> bool:
+    """Returns whether a number is like 1e3, which YAML 1.1 reads as text."""
+    return "e" in number.lower() and not number.startswith("0x")
 
 
 def json_number(text: str) -> str:

@@ -33,7 +33,13 @@ from typing import Any, Protocol
 from kvnode.base.text.log_text import log_text
 from kvnode.base.text.long_lists import first_lines
 from kvnode.client.recipes import key_types
-from kvnode.client.recipes.key_types import KeyType, json_number, key_type, spelling_of
+from kvnode.client.recipes.key_types import (
+    KeyType,
+    has_exponent,
+    json_number,
+    key_type,
+    spelling_of,
+)
 
 LIST_FORMS = "json", "numbered", "padded"
 YAML_WORDS = {
@@ -293,7 +299,7 @@ class _Values:
         return self._decode(json_number(text) if is_number else YAML_WORDS.get(text, "null"))
 
     def _without_quotes(self, tree: Any, runs: tuple[int, ...]) -> Any:
-        """Applies RUNS, unless a later put has changed the number of the strings that it counts."""
+        """Applies RUNS, unless a later put has changed the number of the parts that it counts."""
         unquoted = self._unquoted
         if not (runs and unquoted):
             return tree
@@ -306,13 +312,19 @@ class _Values:
                 return {convert(name): convert(value) for name, value in item.items()}
             if type(item) is list:
                 return [*map(convert, item)]
-            if type(item) is not str or not _has_type(item):
+            if not isinstance(item, str):
+                return item
+            if not (_has_type if type(item) is str else has_exponent)(item):  # text, or a `number`
                 return item
             count += 1
             return unquoted(item) if next(are_unquoted, False) else item
 
         converted = convert(tree)
         return converted if count == sum(runs) else tree
+
+
+python_value = _Values("json", False, None, word_value, None).convert
+"""Returns what `nest` makes of a key's value by default. Errors: ValueError."""
 
 
 def is_literal(text: str) -> bool:

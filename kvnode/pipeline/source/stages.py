@@ -39,7 +39,6 @@ from kvnode.pipeline.source.records.flatten import flatten
 from kvnode.pipeline.source.records.keyless_files import EMPTY_LIST, KeylessFiles
 from kvnode.pipeline.source.schema import check_schema, record_tree
 
-_UNTYPED_FORMATS = "env", "properties", "ini"
 _NO_KEYS = "it has no keys"
 _NO_ROWS = "it has no rows; if that is intended, add --allow-empty"
 _ENV_LAYER = re.compile(r"(^|/)\.env\.(?!.*(example|sample|template|dist|swp))[^/]+$")
@@ -62,7 +61,7 @@ class Stages:
         self._layers: list[Layer] = []  # with --override
         self._schema_trees: dict[object, Node] = {}
         self._files_in_trees: set[int] = set()
-        self._untyped_files: set[int] = set()
+        self._formats: dict[int, str] = {}
         self._profiles: set[str] = set()
         self._names: dict[int, str] = {}  # the path of each file below its source folder
         self._allows_encrypted = True
@@ -174,8 +173,7 @@ class Stages:
         stem = "" if self._shape.file_names is False else name.rpartition(".")[0].removesuffix("/")
         folders = tuple(stem.split("/")) if stem else ()
         self._records.settings.add(file)
-        if format in _UNTYPED_FORMATS:
-            self._untyped_files.add(file)
+        self._formats[file] = format
         count_before = self._records.count
         try:
             if not stem.isprintable():
@@ -231,8 +229,8 @@ class Stages:
 
     def _add_tree(self, root: Node, files: list[int]) -> None:
         """A schema sees the tree in place of the records of `files`. Errors: FormatError."""
-        prefix, untyped = self._options.prefix, self._untyped_files
-        self._records.add_tree(flatten(root, prefix, self._shape, self._allowance, untyped))
+        prefix, formats = self._options.prefix, self._formats
+        self._records.add_tree(flatten(root, prefix, self._shape, self._allowance, formats))
         if self._options.schema and files:
             self._schema_trees[id(root)] = root
             self._files_in_trees.update(files)

@@ -13,13 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from kvnode import __version__
+from kvnode import __version__, connect
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import StoreError
 from kvnode.base.errors import CorruptionError
 from kvnode.base.trees import TREE_AUTH, TREE_META, TREE_REVS, TREE_SESSIONS
 from kvnode.base.versions import FORMAT_FIRST
+from kvnode.cli.main import run
 from kvnode.server.bootstrap.corruption import repair_small_files, small_file_findings
 from kvnode.server.bootstrap.data_directory import recorded_format
 from kvnode.server.process import NodeLayout
@@ -29,6 +30,7 @@ from kvnode.storage.scrub import verify
 from kvnode.storage.store import flushed_index, open_for_write
 from kvnode.storage.wal.recover import scan_log
 from tests.cluster.versions.upgrades import kvnode
+from tests.releases.stored import PASSWORD, node_on
 from tests.support.faults.flipped_bits import database_path, flip, read_trees, regions
 from tests.support.faults.lmdb_layout import TREE_NAME_END, entry_pattern
 from tests.support.files.other_lmdb import unpack_release
@@ -46,7 +48,12 @@ def layout(tmp_path: Path) -> Iterator[NodeLayout]:
 
 
 @pytest.mark.parametrize("count", [4, pytest.param(300, marks=pytest.mark.slow(seconds=60))])
-def test_in_every_tree(layout: NodeLayout, count: int) -> None:
+def test_in_every_tree(layout: NodeLayout, tmp_path: Path, count: int) -> None:
+    with node_on(tmp_path / "data") as node:
+        login = f"--endpoints=http://{node.address}", f"--user=root:{PASSWORD}"
+        assert run(["upgrade", "finish", *login]) == 0
+        with connect(node.endpoint, 60, user="root", password=PASSWORD) as client:
+            client.publish({"typed": "no"}, [], metadata={"typed": b"t1b"})
     words = layout.state, os.environ.get("KVNODE_SEED", "1"), str(count)
     subprocess.run(
         [sys.executable, "-m", "tests.support.faults.flipped_bits", *words], cwd=ROOT, check=True

@@ -114,7 +114,7 @@ def test_the_python_functions(store: StoreUnderTest) -> None:
     client = store.client
     store.put({"/p/d/PATH": "1"})
     with open("out.yaml", "wb") as redirected:
-        [warning] = pipeline.export(client, redirected, prefix="/p").warnings
+        [warning] = pipeline.export(client, redirected, prefix="/p", format="jsonl").warnings
     assert "out.yaml is written as jsonl" in warning
     with pytest.raises(pipeline.PipelineError, match="allow='PATH'"):
         pipeline.export(client, "a.env", prefix="/p/d", allow="LD_*")

@@ -111,12 +111,22 @@ def test_json_and_python_get_the_types_of_yaml_1_2(store: StoreUnderTest) -> Non
 
 
 @on_one_store
-def test_publishing_nested_data_again_keeps_the_digits(store: StoreUnderTest) -> None:
-    publish(store, "{version: 1.10, pin: '5', a/b: 1}")
+def test_publishing_nested_data_again_changes_nothing(store: StoreUnderTest) -> None:
+    publish(store, VALUES + "more: {on: True, mask: 0x1F, list: [1e3, off]}")
     with store.client.mirror("/p/") as mirror:
         data = mirror.nested()
     assert not pipeline.plan(store.client, data, prefix="/p/")
-    assert pipeline.plan(store.client, data | {"version": "1.1"}, prefix="/p/")
+    for change in {"version": "1.1"}, {"enabled": False}, {"port": 3306}, {"extra": ""}:
+        assert pipeline.plan(store.client, data | change, prefix="/p/")
+
+
+@on_one_store
+def test_an_exponent_in_json_is_a_number_for_every_parser(store: StoreUnderTest) -> None:
+    data = {"rate": 1e-07, "rates": [1e-07, 2]}
+    write_files(".", {"a.json": json.dumps(data)})
+    store.run("import a.json --prefix /p/")
+    assert yaml.safe_load(exported(store.client)) == data
+    store.run("diff out.yml --prefix /p/")
 
 
 @on_one_store
@@ -222,6 +232,7 @@ def document(rng: random.Random, depth: int = 0) -> str:
 
     names = [name for name in rng.sample(NAMES, rng.randint(1, 4)) if depth or name != "/api"]
     names = [name for name in names if name != "a" or "a/b" not in names] or ["a"]
+    names = [name for name in names if name != "no" or "0" not in names]  # for a dict, False is 0
     return "{" + ", ".join(f"{name}: {value()}" for name in names) + "}"
 
 

@@ -62,24 +62,28 @@ def records(target: Target, monkeypatch: pytest.MonkeyPatch) -> Mock:
 @pytest.mark.parametrize("outage", [ConfigError("no name server"), [], [("127.0.0.2", 1)]])
 def test_an_outage_of_dns(store: StoreUnderTest, records: Mock, become: Mock, outage: Any) -> None:
     store.put({"/app/a": "1"})
-    commands = "exec true --cache c --prefix /app", "render in.j2 out --allow-stale --prefix /app"
+    commands = (
+        "exec --cache c --prefix /app {} -- true",
+        "render in.j2 out --allow-stale --prefix /app {}",
+    )
     for command in commands:
-        store.run(f"{command} -d a.example")
+        store.run(command.format("-d a.example"))
     records.side_effect = [outage] * 4
     for command in commands:
-        assert "stale" in store.run(f"{command} -d a.example --command-timeout 20ms")
+        assert "stale" in store.run(command.format("-d a.example --command-timeout 20ms"))
     for other in "-d b.example", "-d a.example --discovery-srv-name blue":
-        assert "another cluster" in store.run(f"{commands[0]} {other} --command-timeout 20ms", 1)
+        said = store.run(commands[0].format(f"{other} --command-timeout 20ms"), 1)
+        assert "another cluster" in said
     assert become.call_count == 2 and become.call_args.args[1][b"A"] == b"1"
 
 
 def test_a_silent_name_server(store: StoreUnderTest, records: Mock, become: Mock) -> None:
     store.put({"/app/a": "1"})
-    command = "exec true --cache c --prefix /app -d a.example"
-    store.run(command)
+    command = "exec --cache c --prefix /app -d a.example"
+    store.run(f"{command} -- true")
     over = Event()
     records.side_effect = lambda: over.wait(30) and []
-    assert "no answer within" in store.run(f"{command} --command-timeout 20ms")
+    assert "no answer within" in store.run(f"{command} --command-timeout 20ms -- true")
     over.set()
     assert become.call_count == 2
 

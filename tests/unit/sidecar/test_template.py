@@ -238,6 +238,8 @@ def test_the_quotes_of_an_exact_import(caplog: pytest.LogCaptureFixture) -> None
             "false x=true true,1",
         ),
         ("{{ v | fromjson | tojson }}", '{"update": false, "items": [1], "b": "<é\'>"}'),
+        ("{{ true | trim }} {{ ['a'] | replace('a', 'b') }}", 'true ["b"]'),
+        ("{{ '%s %d' | format(false, 1.5) }} {{ true | title }}", "false 1 True"),
         ("{{ none | tojson }}{{ 1 if false }}", "null"),
     ],
 )
@@ -251,6 +253,8 @@ def test_a_dot_reads_a_field_and_values_are_spelled_as_json(text: str, expected:
         ("{{ (v | fromjson).copy }}", "has no attribute 'copy'"),
         ("{{ (v | fromjson)['copy'] }}", "has no attribute 'copy'"),
         ("{{ v.upper }}", "has no attribute 'upper'"),
+        ("{{ '%s' | format(hostname) }}", "a function can't be printed"),
+        ("{{ [1] | map('int') | trim }}", "a generator can't be printed"),
         ("{{ hostname }}", "a function can't be printed"),
         ("{{ [1] | map('string') }}", "a generator can't be printed"),
         ("{{ (v | fromjson).a }}", "null can't be printed"),

@@ -7,7 +7,7 @@ A record's metadata keeps what its key and its value don't show (client/recipes/
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 
@@ -38,7 +38,7 @@ _LOSES_TYPE = (
 )
 _TOO_MUCH_METADATA = (
     f"its types need more than {METADATA_BYTES_MAX} bytes of metadata, so it would not come back "
-    "as written; put values such as no, 0644 and dates in quotes, or use fewer slashes in names"
+    "as written; put values such as no, 0644 and dates in quotes, or use numbered lists"
 )
 _BRACKETS_SURELY_GUESSED = 40
 
@@ -53,11 +53,11 @@ class Flattened:
 
 
 def flatten(
-    root: Node, prefix: bytes, shape: Shape, allowance: Allowance, untyped_files: Container[int]
+    root: Node, prefix: bytes, shape: Shape, allowance: Allowance, formats: Mapping[int, str]
 ) -> Flattened:
     """`root` is a document, or the folders above documents. Errors: FormatError.
 
-    untyped_files: the numbers of the files whose format has only text.
+    formats: the format of each file, by its number.
     """
     result = Flattened()
     add_record = result.records.append
@@ -92,7 +92,7 @@ def flatten(
                     result.lists.append((key, Node(LIST, [], node.file, node.line)))
                 value = node.value
                 if type(value) is str and not is_exact:
-                    kind = GUESS if node.file in untyped_files else kind_of_scalar(node)
+                    kind = kind_of_scalar(node, formats.get(node.file))
                     add(key, value.encode(), node, _encode_type(kind, levels))
                     continue
                 own_depth = 0 if node.is_document else None if depth is None else depth + 1
@@ -122,7 +122,7 @@ def flatten(
             value = shape.empty_map.encode()
             allowance.charge(len(value), node.line)
         else:
-            value, runs = as_json(node), unquoted_runs(node)
+            value, runs = as_json(node), unquoted_runs(node, formats)
             if is_exact or runs or not _is_guessed(value):
                 recorded = KeyType(key_types.EXACT if is_exact else key_types.JSON, levels, runs)
         if node.kind is LIST and shape.has_numbered_lists and not shape.is_json_at(depth):
