@@ -6,15 +6,15 @@ without a break is a *timeline*.
 
     2026-12-21T020000Z-9f3a/00000-<SHA-256>.zst    a part: PART_BYTES of the snapshot, packed
                             00001-<SHA-256>.zst    by backup/files/compressed_files
-                            complete               an empty file: the manifest has been written
+                            .complete              an empty file: the manifest has been written
     2026-12-21T020000Z-9f3a.json                   the manifest, which lists the parts in order
 
 `cat 2026-12-21T020000Z-9f3a/* | zstd -d` gives the snapshot, in etcd's format.
 
 Invariants:
   1. The manifest is written after all parts have been read back and verified, and is removed before
-     them. `complete` is written after the manifest, and removed before it. So a folder with neither
-     is an interrupted or running backup, and one with only `complete` has lost its manifest.
+     them. `.complete` is written after the manifest, and removed before it. So a folder with
+     neither is an interrupted or running backup, and one with only `.complete` has lost its manifest.
   2. The parts of an unfinished backup may be copied, but are not removed until they are a day old.
      So concurrent runs don't interfere, and a retry does not upload unchanged parts again,
      unless they are encrypted, which gives other bytes each time.
@@ -50,7 +50,7 @@ FORMAT = 2
 PART_BYTES = 8 * MIB
 ABANDONED_SECONDS = 86_400.0
 _MANIFEST = ".json"
-_COMPLETE = "complete"
+_COMPLETE = ".complete"  # hidden, so that a shell's * gives only the parts
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z-[0-9a-f]{4}")
 TIMELINE = re.compile(r"[0-9]{4,18}-[0-9a-f]{1,16}")
 _CLUSTER = re.compile("[0-9a-f]{1,16}")

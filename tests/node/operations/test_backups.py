@@ -202,7 +202,7 @@ def test_documented_encryption_works_with_the_real_age_and_zstd(
         timeout=120,
     )
     assert done.returncode == 0 and ": intact\n" in done.stdout, done.stderr
-    assert [part.suffix for part in tmp_path.glob("backups/kvnode/*/*")] == [".age"]
+    assert [part.suffix for part in tmp_path.glob("backups/kvnode/*/[0-9]*")] == [".age"]
     # A restore checks the hash at the end of the snapshot.
     assert run(["snapshot", "restore", f"{tmp_path}/backup.db", f"--data-dir={tmp_path}/own"]) == 0
 

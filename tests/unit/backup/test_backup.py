@@ -69,7 +69,7 @@ def test_an_interrupted_backup_is_resumed(tmp_path: Path) -> None:
     assert archive.backups() == []
     changed = SNAPSHOT[:-1] + b"x"
     backup = add(archive, changed)
-    assert storage.written == PARTS - 7 + 2  # with the manifest and `complete`
+    assert storage.written == PARTS - 7 + 2  # with the manifest and .complete
     assert b"".join(archive.read(backup)) == changed and archive.backups() == [backup]
     # The first run might still be active, so its leftovers are only removed a day later.
     (left,) = {path.name for path in tmp_path.iterdir() if path.is_dir()} - {backup.name}
@@ -232,7 +232,7 @@ def test_a_power_cut_brings_back_no_manifest_without_its_parts(
 
     monkeypatch.setattr(os, "fsync", fsync)
     archive.remove(backup)
-    assert "complete" not in synced[0][0]
+    assert ".complete" not in synced[0][0]
     assert synced[1:] == [([backup.name], PARTS), ([], 0)]
 
 
