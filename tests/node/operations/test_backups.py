@@ -73,9 +73,10 @@ def test_documented_backup_commands_work(
         elif words[0] == "kvnode":
             assert run(words[1:]) == 0, command
             output[" ".join(words[1:3])] = capfd.readouterr().out
-    # A backup without a manifest counts as interrupted, so the next one reuses its data.
+    # A backup that never got its manifest counts as interrupted, so the next one reuses its data.
     storage = open_storage("s3://backups/kvnode")
-    storage.remove(storage.listing().files)
+    listing = storage.listing()
+    storage.remove([*listing.files, *(f"{folder}/.complete" for folder in listing.folders)])
     assert run(["backup", "--archive", "s3://backups/kvnode"]) == 0
     assert run(["backup", "verify", "--archive", "s3://backups/kvnode"]) == 0
     assert "revisions 1 to 4, " in output["backup list"] and ": intact\n" in output["backup verify"]

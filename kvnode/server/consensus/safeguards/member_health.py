@@ -24,6 +24,7 @@ from typing import NamedTuple
 from kvnode.base.integer_types import MemberID
 from kvnode.config.node_config import Config
 from kvnode.raft.node import RaftNode
+from kvnode.raft.progress import SNAPSHOT
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.safeguards.disk_monitor import DiskMonitor
 from kvnode.server.consensus.safeguards.other_voters import Reports
@@ -116,6 +117,7 @@ class MemberHealth:
         for member, progress in sorted(self.node.progress.items()):
             problems = self.problems(member)
             can_campaign = Problem.SILENT not in problems and Problem.QUARANTINED not in problems
-            if can_campaign and member in self.node.configuration.voters:
+            can_catch_up = progress.state != SNAPSHOT  # a leader that leaves may not send one
+            if can_campaign and can_catch_up and member in self.node.configuration.voters:
                 ranks[member] = not problems, progress.match, progress.acked_round
         return sorted(ranks, key=ranks.__getitem__, reverse=True)
