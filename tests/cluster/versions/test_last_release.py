@@ -272,16 +272,27 @@ def publish(build: Build, prefix: str) -> str:
     return re.findall("To undo: (.*)", printed)[0]
 
 
-def test_each_version_accepts_the_plans_undos_and_backups_of_the_other(
+def test_the_old_plans_undos_and_backups_work(node: Node, old: Build) -> None:
+    with old.adopt(node):  # the store gets the old format
+        old.output("kvnode put a 1")
+    with NEW.adopt(node):
+        NEW.output(publish(old, "undone/"))
+        old.run("kvnode diff source.json --prefix planned/ --save old.plan")
+        assert "1 added" in NEW.output("kvnode import --plan old.plan")
+        old.output("kvnode top; kvnode backup --archive backups")
+    NEW.output("kvnode backup restore --archive backups --data-dir restored")
+
+
+def test_the_old_version_restores_a_new_backup_and_refuses_a_new_plan(
     node: Node, old: Build
 ) -> None:
-    for name, writer, reader in ("forward", old, NEW), ("back", NEW, old):
-        with reader.adopt(node):
-            reader.output(publish(writer, f"{name}/undone/"))
-            writer.run(f"kvnode diff source.json --prefix {name}/planned/ --save {name}.plan")
-            assert "1 added" in reader.output(f"kvnode import --plan {name}.plan")
-            writer.output("kvnode top; kvnode backup --archive backups")
-        reader.output(f"kvnode backup restore --archive backups --data-dir {name}")
+    with old.adopt(node):
+        NEW.output(publish(NEW, "undone/"))
+        NEW.run("kvnode diff source.json --prefix planned/ --save new.plan")
+        assert "format" in old.run("kvnode import --plan new.plan").err
+        assert "1 added" in NEW.output("kvnode import --plan new.plan")
+        NEW.output("kvnode top; kvnode backup --archive backups")
+    old.output("kvnode backup restore --archive backups --data-dir restored")
 
 
 def test_metadata_is_not_sent_to_a_node_that_would_ignore_it(node: Node) -> None:
