@@ -14,7 +14,7 @@ without a break is a *timeline*.
 Invariants:
   1. The manifest is written after all parts have been read back and verified, and is removed before
      them. `.complete` is written after the manifest, and removed before it. So a folder with
-     neither is an interrupted or running backup, and one with only `.complete` has lost its manifest.
+     neither is an interrupted or running backup. One with only `.complete` has lost its manifest.
   2. The parts of an unfinished backup may be copied, but are not removed until they are a day old.
      So concurrent runs don't interfere, and a retry does not upload unchanged parts again,
      unless they are encrypted, which gives other bytes each time.
