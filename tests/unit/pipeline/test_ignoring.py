@@ -10,6 +10,7 @@ from pathlib import Path
 
 from kvnode.pipeline import Files
 from tests.support.files.pipeline_sources import pairs, read, write_files
+from tests.support.plugins.skips import need_programs
 
 FILES = [
     "/".join((*folders, name))
@@ -23,6 +24,7 @@ PARTS += ["[^e]", "[[:alpha:]]", "e**v", "#e", r"\[a]\ ", "e  ", "[]e]"]
 
 def test_generated_patterns(tmp_path: Path) -> None:
     """Each case has its own folder, so that one run of git answers all."""
+    need_programs("git")
     rng = random.Random(1)
 
     def pattern() -> str:
