@@ -12,7 +12,7 @@ from functools import wraps
 from typing import Any
 
 from jinja2 import Undefined
-from jinja2.filters import FILTERS
+from jinja2.filters import FILTERS, do_format
 
 from kvnode.sidecar.conversions import UnfitValueError
 
@@ -57,7 +57,7 @@ def _format(pattern: object, *args: object, **named: object) -> str:
         return value if type(value) in (int, float) else printed(value)
 
     spelled = {name: spell(value) for name, value in named.items()}
-    return printed(pattern) % (spelled or tuple(map(spell, args)))
+    return do_format(printed(pattern), *map(spell, args), **spelled)
 
 
 _FOR_TEXT = "capitalize center indent lower replace title trim truncate upper wordwrap"

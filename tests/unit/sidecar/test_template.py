@@ -266,6 +266,11 @@ def test_what_has_no_spelling_is_an_error(text: str, message: str) -> None:
         render(template(text), '{"a": null}')
 
 
+def test_format_refuses_both_kinds_of_arguments() -> None:
+    with pytest.raises(CallerError):
+        render(template("{{ '%(a)s' | format(1, a=2) }}"), "")
+
+
 def test_a_method_that_is_called_stays_in_the_sandbox() -> None:
     with pytest.raises(CallerError, match="unsafe"):
         render(template("{{ v.__class__.mro() }}"), "x")
