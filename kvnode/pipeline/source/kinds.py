@@ -11,8 +11,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import chain
-from typing import Any, Literal
+from typing import Any
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.progress import Progress, no_progress
@@ -20,12 +19,13 @@ from kvnode.base.text.short_repr import fields_repr
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, as_folder, prefix_range
+from kvnode.client.results import KeyValue
 from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
 from kvnode.pipeline.formats.reading import Row
 from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.prefix_counts import no_keys_text
 from kvnode.pipeline.recorded_past import RecordedPast
-from kvnode.pipeline.source.contents import SourceContents
+from kvnode.pipeline.source.contents import Record, SourceContents
 from kvnode.pipeline.source.options import (
     NO_OPTIONS,
     Files,
@@ -190,27 +190,24 @@ def _read_store(store: Store, exclusions: Exclusions, options: ReadOptions) -> S
     key_count = 0
     leased_keys = []
 
-    def rows() -> Iterator[Row]:
+    def records_of(page: list[KeyValue]) -> Iterator[Record]:
         nonlocal key_count
-        for stored in chain.from_iterable(reader.prefetched_pages(*prefix_range(prefix))):
-            key_count += 1
-            name = stored.key.removeprefix(removed)
-            key = options.prefix + name
-            # An empty key is never excluded, so that it is reported.
-            is_omitted = stored.lease or (exclusions.patterns and key and key in exclusions)
-            if is_omitted:
-                exclusions.note_match(key)
+        key_count += len(page)
+        for stored in page:
+            key = options.prefix + stored.key.removeprefix(removed)
             if stored.lease:
                 leased_keys.append(key)
-            if stored.lease or not is_omitted:
-                naming: Literal["leased", "suffix"] = "leased" if stored.lease else "suffix"
-                yield Row(name, stored.value, line=0, naming=naming, metadata=stored.metadata)
+            # An empty key is never excluded, so that it is reported.
+            if stored.lease or (exclusions.patterns and key and key in exclusions):
+                exclusions.note_match(key)
+            else:
+                yield Record(key, stored.value, 0, 0, 0, stored.metadata)
 
     stages = Stages(replace(options, record_bytes_max=sys.maxsize))
-    stages.read_rows("<store>", rows())
+    stages.read_records("<store>", map(records_of, reader.prefetched_pages(*prefix_range(prefix))))
     contents = stages.finish()
     contents.revision = reader.revision
-    contents.leased_keys = frozenset(leased_keys)
+    contents.leased, contents.leased_keys = len(leased_keys), frozenset(leased_keys)
     if not key_count:
         text = no_keys_text(store.client, prefix)
         contents.warnings.append(f"at revision {reader.revision}, {text}")

@@ -21,7 +21,7 @@ from kvnode.pipeline.formats.reading import Allowance, FormatError, Row
 from kvnode.pipeline.formats.tree import LIST, MAP, NULL, Node
 from kvnode.pipeline.keys import key_below
 from kvnode.pipeline.source import python_data
-from kvnode.pipeline.source.contents import SourceContents
+from kvnode.pipeline.source.contents import Record, SourceContents
 from kvnode.pipeline.source.decoding.content import Content, read_content
 from kvnode.pipeline.source.decoding.text import Text
 from kvnode.pipeline.source.finding.listing import list_files
@@ -69,6 +69,12 @@ class Stages:
     def read_rows(self, name: str, rows: Iterable[Row]) -> None:
         """Reads keys and values that come from no file. Messages call them `name`."""
         self._records.add_rows(self._begin(name), rows)
+
+    def read_records(self, name: str, pages: Iterable[Iterable[Record]]) -> None:
+        """Reads records that have their whole keys, as the only part of the source."""
+        self._begin(name)
+        for page in pages:
+            self._records.add([*page])
 
     def read_nested(self, data: Mapping[Any, Any]) -> None:
         """Reads data as the file that `json.dumps(data, indent=2)` gives. Errors: TypeError."""
