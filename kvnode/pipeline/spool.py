@@ -12,6 +12,7 @@ import os
 import weakref
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from operator import attrgetter
 from tempfile import SpooledTemporaryFile
 from typing import Generic, TypeVar
@@ -76,8 +77,7 @@ class Spool(Generic[T]):
             yield self._decode(self._file.read(size))
 
     def __iter__(self) -> Iterator[T]:
-        for page in self.pages():
-            yield from page
+        return chain.from_iterable(self.pages())
 
 
 def merge_runs(runs: list[Iterator[list[T]]]) -> Iterator[list[T]]:

@@ -34,7 +34,7 @@ def _items(value: Any) -> list[Any]:
 
 def printed(value: object) -> str:
     """Returns the text for `{{ value }}`. Errors: UnfitValueError."""
-    if isinstance(value, str | Undefined):
+    if isinstance(value, (str, Undefined)):  # a union would be built anew for each value
         return str(value)
     if value is None:
         raise UnfitValueError("null can't be printed; use `| tojson`, or test it with `is none`")

@@ -44,16 +44,16 @@ _TYPE_NAME = re.compile(r"None|[\w.]+ object")
 
 
 def _text(data: bytes) -> str:
-    return data.decode(errors="surrogateescape")
+    return data.decode("utf-8", "surrogateescape")
 
 
 def _bytes(text: str) -> bytes:
     return text.encode(errors="surrogateescape")
 
 
-def _with_padded_numbers(key: bytes) -> bytes:
-    """Returns a sort key by which hosts/2 comes before hosts/10, as in their list."""
-    return _NUMBER.sub(lambda number: number[0].zfill(20), key)
+def _in_order(names: Iterable[bytes]) -> list[bytes]:
+    """Sorts names so that hosts/2 comes before hosts/10, as in their list."""
+    return sorted(names, key=partial(_NUMBER.sub, lambda number: number[0].zfill(20)))
 
 
 def _env(name: str, default: object = REQUIRED) -> object:
@@ -175,22 +175,29 @@ class _KeyFunctions:
 
     def keys(self, folder: str = "") -> dict[str, str]:
         """Returns all keys below a folder with their values, in order, and relative to it."""
-        start = self._whole(folder)
-        if start and not start.endswith(b"/"):
-            start += b"/"
-        first = bisect_right(self._sorted, start)
-        end = bisect_left(self._sorted, True, first, key=lambda key: not key.startswith(start))
-        below = sorted(self._sorted[first:end], key=_with_padded_numbers)
-        values = {_text(key[len(start) :]): self._value(key) for key in below}
-        if not values:
-            self.empty_folders.add(start)
+        start, names = self._list(folder)
+        values = {_text(name): self._value(start + name) for name in _in_order(names)}
         self._jinja.note_folder(start)
         return values
 
     def folders(self, folder: str = "") -> list[str]:
         """Returns the names of the folders directly below a folder, in order."""
-        names = {name.partition("/")[0] for name in self.keys(folder) if "/" in name}
-        return sorted(names, key=lambda name: _with_padded_numbers(_bytes(name)))
+        start, names = self._list(folder)
+        self._jinja.note_folder(start)
+        firsts = dict.fromkeys(name[:end] for name in names if (end := name.find(b"/")) >= 0)
+        return [*map(_text, _in_order(firsts))]
+
+    def _list(self, folder: str) -> tuple[bytes, list[bytes]]:
+        """Returns a folder's whole key, and the rest of each key below it."""
+        start = self._whole(folder)
+        if start and not start.endswith(b"/"):
+            start += b"/"
+        first = bisect_right(self._sorted, start)
+        end = bisect_left(self._sorted, start[:-1] + b"0") if start else None  # 0 follows /
+        names = [key[len(start) :] for key in self._sorted[first:end]]
+        if not names:
+            self.empty_folders.add(start)
+        return start, names
 
     def _value(self, key: bytes) -> Any:
         return self._jinja.note(key, _text(self._values[key]))

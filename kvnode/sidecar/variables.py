@@ -56,10 +56,9 @@ def name_change_warnings(prefixes: Collection[bytes], keys: Iterable[bytes]) -> 
     The key TF_VAR_region would become TF_VAR_REGION, which is another variable. Its capitals and
     underscores show that its author has already spelled it as a variable.
     """
-    for key in keys:
-        for name in (key.removeprefix(prefix) for prefix in prefixes if key.startswith(prefix)):
-            if _MIXED_CASE.match(name):
-                return [f"{_show(name)} becomes {_show(variable_name(name))}; see --keep-names"]
+    names = (key[len(prefix) :] for key in keys for prefix in prefixes if key.startswith(prefix))
+    if name := next(filter(_MIXED_CASE.match, names), None):
+        return [f"{_show(name)} becomes {_show(variable_name(name))}; see --keep-names"]
     return []
 
 
@@ -81,7 +80,7 @@ def as_variables(
     keys: dict[bytes, bytes] = {}
     faults = []
     for key, value in pairs:
-        if key.endswith(b"/") and not value:
+        if not value and key.endswith(b"/"):
             continue  # Consul marks a folder like this
         name = variable_name(key.removeprefix(prefix), keep_names)
         shown = name.decode("latin-1")
@@ -95,7 +94,7 @@ def as_variables(
             faults.append(f"{_show(keys[name])} and {_show(key)} would both set {shown}")
         elif protected.match(standard) and not (allowed.match(shown) or allowed.match(standard)):
             faults.append(f"{_show(key)} would set {shown}, which needs --allow {shown}")
-        elif b"\0" in value:
+        elif 0 in value:
             faults.append(f"{_show(key)}: a variable can't hold a NUL byte")
         keys[name] = key
         variables[name] = value

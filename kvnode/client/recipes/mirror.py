@@ -349,7 +349,7 @@ class AsyncMirror(MirrorView, AsyncResource):
         events = [
             Event(type="PUT", kv=kv, prev_kv=None)
             for key, kv in stored.items()
-            if self._kvs.get(key) != kv
+            if key not in self._kvs or self._kvs[key] != kv
         ]
         events += [_deletion(key, revision) for key in self._kvs.keys() - stored.keys()]
         self._apply(events, revision)

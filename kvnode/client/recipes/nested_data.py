@@ -147,8 +147,10 @@ def looks_exact(entries: Iterable[Entry]) -> bool:
 
     At least half of the values must be JSON, which allows for ordinary puts after the import. That
     alone says little, because port = 5432 is the same after either import. So there must also be a
-    text in quotes, or an escaped name.
+    text in quotes, or an escaped name. `entries` is read twice.
     """
+    if not any(entry.value.startswith(b'"') or entry.key.count(b"~") for entry in entries):
+        return False  # the usual case needs no parser
     has_sign = False
     json_count = text_count = 0
     for key, value in ((entry.key, entry.value) for entry in entries if not entry.metadata):
@@ -185,12 +187,12 @@ def nest(
     values = _Values(lists, exact, number, word, unquoted)
 
     def value_of(entry: Entry) -> Any:
-        name = entry.key[len(prefix) :]
-        is_exact = exact or key_type(entry.metadata).kind == key_types.EXACT
+        name = entry.key.removeprefix(prefix)
         if exact and not entry.metadata and re.search(rb"~(?![01])", name):
             raise ValueError("an exact name has ~0 in place of ~")
         # Only an exact import reads such a name back.
-        if not is_exact and (not name or (prefix and name.startswith(b"/"))):
+        is_empty = not name or (prefix and name.startswith(b"/"))
+        if is_empty and not exact and key_type(entry.metadata).kind != key_types.EXACT:
             raise ValueError("the name after the prefix is empty")
         return values.convert(entry)
 

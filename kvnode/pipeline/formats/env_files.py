@@ -27,6 +27,7 @@ _SINGLE_QUOTED = re.compile(r"[^=]*=[^\S\r\n]*'((?:\\.|[^'\\])*+)'", re.DOTALL)
 _REFERENCE = re.compile(r"(?<![\\$])\$\{([\w.]+)\}|\$\{")
 """Group 1 is the name. Programs disagree on the other forms, such as ${A:-b}, $${A} and \\${A}."""
 _NO_NAME = re.compile(r'[;$]|//|.*"')  # another language's comment, variable or quotes
+_NEEDS_NO_QUOTES = re.compile(rb"[\w@%+=:,./-]*")
 _NOT_ENV = "a name has no quotes and no $ before it, and a comment starts with #"
 _UNKNOWN_REFERENCE = (
     "${...} must be only a name that an earlier line of this file has set; "
@@ -100,11 +101,11 @@ def encode_env(pairs: Pairs, prefix: bytes, allow: Iterable[str], keep_names: bo
         variables = as_variables(prefix, pairs, allow, keep_names)
     except CallerError as error:
         raise PipelineError(str(error)) from None
-    for name in variables:
-        if not re.fullmatch(rb"\w+", name):  # a shell would run the line as a command
-            raise PipelineError(
-                f"a shell can't set {name.decode()}; use `kvnode exec`, or --exclude its key"
-            )
+    # Only a kept name can have other characters. A shell would run its line as a command.
+    if keep_names and (name := next(filter(re.compile(rb"\W").search, variables), None)):
+        raise PipelineError(
+            f"a shell can't set {name.decode()}; use `kvnode exec`, or --exclude its key"
+        )
     return b"".join(b"%s=%s\n" % (name, _quote(name, value)) for name, value in variables.items())
 
 
@@ -115,7 +116,7 @@ def _quote(name: bytes, value: bytes) -> bytes:
     quote, and the parser treats a doubled or final backslash as an escape. Double quotes can hold
     those, but there a shell expands $ and `. A value with both kinds is refused.
     """
-    if re.fullmatch(rb"[\w@%+=:,./-]*", value):
+    if _NEEDS_NO_QUOTES.fullmatch(value):
         return value
     if not re.search(rb"'|\\\\|\\\Z", value):
         return b"'%s'" % value

@@ -60,7 +60,7 @@ def shape_warnings(
 def _missed_list(records: Spool[Record], prefix: bytes, lists: str) -> bytes:
     """Returns a folder that another value of `lists` would make a list, or b""."""
     # If a key has metadata, the store keeps it, so a list would have been recorded.
-    if any(record.metadata for record in records) or not any(b"/0" in r.key for r in records):
+    if not any(r.key.count(b"/0") for r in records) or any(r.metadata for r in records):
         return b""
     names_by_folder: dict[bytes, set[str]] = defaultdict(set)
     for record in records:

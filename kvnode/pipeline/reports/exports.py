@@ -148,16 +148,20 @@ def _encode_settings(
     keep_names: bool,
 ) -> bytes:
     """Errors: PipelineError, also if an import could not read the result."""
-    # The writers are loaded here, so that an import doesn't pay for their libraries.
-    from kvnode.pipeline.formats import document_writer, env_files, properties_files
-
+    # Each writer is loaded only here, because loading all their libraries takes a while.
     if format == "env":
+        from kvnode.pipeline.formats.env_files import encode_env
+
         pairs = (as_text(prefix, record, exact) for record in records)
-        data = env_files.encode_env(pairs, prefix, allow, keep_names)
+        data = encode_env(pairs, prefix, allow, keep_names)
     elif format == "properties":
-        data = properties_files.encode_properties(records, prefix, exact)
+        from kvnode.pipeline.formats.properties_files import encode_properties
+
+        data = encode_properties(records, prefix, exact)
     else:
-        data = document_writer.encode_document(records, prefix, format, lists, exact)
+        from kvnode.pipeline.formats.document_writer import encode_document
+
+        data = encode_document(records, prefix, format, lists, exact)
     # The parser of env files is slow, and can't misread a line without quotes.
     doubtful = re.sub(rb"(?m)^[\w=:,./-]+\n", b"", data) if format == "env" else data
     if faults := parse_alone(doubtful, format, "").invalid:
