@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
 from bench.comparisons import (
     archive,
     clusters,
-    console,
     cores,
-    etcd_benchmark,
     garbage_collection,
     generator,
     idle,
@@ -25,19 +24,19 @@ from bench.comparisons import (
     quota,
     requests,
     single_list,
-    sizing,
     storage,
-    watches,
 )
 from bench.harness import emulated_cores, network
 from bench.harness.rows import Options, Row
+
+Measurement = Callable[[Options], Iterable[Row]]
 
 
 class Group(NamedTuple):
     """Measurements that are selected together."""
 
     title: str
-    measurements: list[Callable[[Options], Iterable[Row]]]
+    measurements: list[Measurement]
     continues: bool = False
     """It may use the filled servers that the group before it leaves."""
     emulates_network: bool = False
@@ -53,12 +52,16 @@ class Group(NamedTuple):
         return ""
 
 
-def _at_a_distance(name: str, in_flight: Sequence[int]) -> Group:
+def _at_a_distance(name: str, *measurements: Measurement) -> Group:
     distance = network.DISTANCES[name]
+
+    def distant(measurement: Measurement, options: Options) -> Iterable[Row]:
+        return measurement(replace(options, distance=distance))
+
     return Group(
         f"Three {name}: a round trip of {distance.round_trip_ms} ms, "
         f"fsyncs of {distance.sync_ms} ms",
-        [partial(production.at_a_distance, distance=distance, in_flight=in_flight)],
+        [partial(distant, measurement) for measurement in measurements],
         emulates_network=True,
     )
 
@@ -71,7 +74,7 @@ USUAL = {
         "Production set-up: linearizable reads, and puts", [production.curves], continues=True
     ),
     "failover": Group("Failover, with mutual TLS", [clusters.failover], continues=True),
-    "zones": _at_a_distance("zones", requests.IN_FLIGHT),
+    "zones": _at_a_distance("zones", production.quiet_cluster, production.curves),
     "cores": Group(
         "One member on eight emulated cores, which are etcd's best case",
         [partial(cores.rows, load=load) for load in cores.LOADS],
@@ -95,45 +98,11 @@ SHORT = {
 """With `--seconds 2`, each of these takes a minute or two."""
 LARGE = {
     **SHORT,
-    "regions": _at_a_distance("regions", (1, 1000)),
+    "regions": _at_a_distance("regions", production.quiet_cluster),
     "idle": Group("An idle cluster", [idle.rows]),
-    "requests": Group(
-        "Other requests",
-        [
-            requests.mix,
-            requests.watch_events,
-            requests.native_puts,
-        ],
-    ),
-    "etcd_benchmark": Group(
-        "etcd's own `benchmark`, on an empty store without a watch", [etcd_benchmark.whole_curve]
-    ),
+    "requests": Group("Other requests", [requests.mix, requests.watch_events]),
     "kubernetes": Group("The load of Kubernetes", [clusters.kubernetes]),
-    "load": Group(
-        "One member: loading",
-        [
-            partial(storage.load, part=1, value_size=256),
-            partial(storage.load, part=0.15, value_size=5000),
-        ],
-    ),
-    "maintenance": Group(
-        "One member with a million keys: maintenance",
-        [
-            storage.snapshots,
-            storage.puts_beside_defragmentation,
-            storage.restart,
-        ],
-    ),
-    "sizing": Group(
-        "One member under a memory limit",
-        [partial(sizing.under_limit, limit_mib=mib) for mib in (160, 512, 2048)],
-    ),
-    "pipelines": Group(
-        "Configuration pipelines",
-        [pipelines.import_rows, pipelines.table_rows, pipelines.puts_beside_publication],
-    ),
     "quota": Group("What a key takes of the quota", [quota.rows]),
-    "archive": Group("One member: the continuous backup", [archive.rows]),
     "move": Group("Live migration from etcd, with a million keys", [live_migration.rows]),
 }
 PUBLISHED = USUAL | LARGE
@@ -143,11 +112,7 @@ BUILDS = {
     ),
 }
 FOR_DEVELOPERS = {
-    "single": Group(
-        "Production set-up: only one request in flight",
-        [partial(production.curves, in_flight=(1,))],
-    ),
-    "single_puts": Group("Production set-up: single puts, against etcd", [production.single_puts]),
+    "archive": Group("One member: the continuous backup", [archive.rows]),
     "logins": Group("Four gateways: a flood of wrong passwords", [logins.beside_a_flood]),
     "native_port": Group(
         "The native port of two builds",
@@ -159,28 +124,9 @@ FOR_DEVELOPERS = {
             native_port.floods,
         ],
     ),
-    "cached_gets": Group("Production set-up: the GETs of Kubernetes", [production.cached_gets]),
     "mass_delete": Group("One member: large puts after a mass delete", [storage.after_mass_delete]),
     "large_values": Group("One member: values of 5 kB to 1 MB", [storage.large_values]),
-    "puts": Group("Without TLS: puts", [requests.puts]),
-    "bulk": Group("Bulk writes to a million keys, without a watch", [requests.native_batches]),
-    "compaction": Group(
-        "One member: writes and garbage collection",
-        [
-            partial(storage.compacted_puts, part=1, value_size=256),
-            partial(storage.compacted_puts, part=0.1, value_size=8192),
-        ],
-    ),
-    "publication": Group("Only the publication", [pipelines.puts_beside_publication]),
-    "many_keys": Group("Many keys", [partial(storage.load, part=5, value_size=256)]),
-    "generator_throughput": Group(
-        "The load generator's throughput",
-        [partial(generator.throughput, server=name) for name in ("etcd", "kvnode")],
-    ),
-    "generator_memory": Group("The load generator's memory", [generator.memory]),
-    "idle_watches": Group("One member: idle watches", [watches.idle_streams]),
     "locks": Group("Locks, with distant members", [clusters.free_locks], emulates_network=True),
-    "console": Group("The console", [console.rows]),
     "rollback": Group(
         "Live migration from etcd, and rollback", [partial(live_migration.rows, rolls_back=True)]
     ),
@@ -194,4 +140,5 @@ FOR_DEVELOPERS = {
         ],
     ),
 }
+"""Each checks a limit that the documents state, or measures a figure in one of them."""
 GROUPS = USUAL | LARGE | BUILDS | FOR_DEVELOPERS

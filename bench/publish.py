@@ -1,8 +1,8 @@
 """Writes saved rows into docs/reference/benchmarks.md, and the README's table and chart.
 
 Rows of full-size runs are first added to docs/reference/benchmarks.json. So a group that was not
-measured again keeps its figures and its conditions. The documents show a selection, and
-build/bench/tables.md gets all rows.
+measured again keeps its figures and its conditions. That file has only the rows behind the
+documents' tables, and build/bench/tables.md gets the others too.
 """
 
 from __future__ import annotations
@@ -26,7 +26,15 @@ from bench.network.figures import TITLES as FAULT_TITLES
 from bench.planned.figures import TITLES as PLANNED_TITLES
 from bench.sections import cpu_key, page_sections, readme_table
 from bench.storm.figures import TITLES as STORM_TITLES
-from bench.summary import COMPARED_STORE, PEAK_MEMORY, README_CLUSTERS, THROUGHPUT, Key
+from bench.summary import (
+    COMPARED_STORE,
+    PAGE_TABLES,
+    PEAK_MEMORY,
+    PROTOCOLS,
+    README_CLUSTERS,
+    THROUGHPUT,
+    Key,
+)
 from bench.wide.figures import TITLES as WIDE_TITLES
 
 PANELS = {
@@ -41,6 +49,11 @@ PANELS = {
 """The rows of each panel in the README's picture."""
 README_ROWS = set(chain(README_CLUSTERS, *PANELS.values(), THROUGHPUT, map(cpu_key, THROUGHPUT)))
 """The rows that the README needs from `make bench`, with the others of their throughput curves."""
+SHOWN = README_ROWS.union(
+    map(cpu_key, PROTOCOLS), *(table.labels for table in PAGE_TABLES.values())
+)
+WHOLE_GROUPS = PLANNED_TITLES | WIDE_TITLES
+"""Their tables summarize all rows."""
 README_PYTHON = "Debian's Python"
 """The container image has this build."""
 TITLES = {name: group.title for name, group in PUBLISHED.items()}
@@ -57,9 +70,17 @@ def tables(rows: list[Row]) -> str:
     return "\n\n".join(sections)
 
 
+def _is_published(row: Row) -> bool:
+    return (row.group, row.name) in SHOWN or row.group in WHOLE_GROUPS or _is_memory(row)
+
+
+def _is_memory(row: Row) -> bool:
+    return row.group == COMPARED_STORE and row.name.endswith(MEMORY)
+
+
 def _peak_memory(rows: Iterable[Row]) -> dict[Key, Row]:
     """Derives the row PEAK_MEMORY. Each side gets the operation in which it needs most."""
-    operations = [row for row in rows if row.group == COMPARED_STORE and row.name.endswith(MEMORY)]
+    operations = [*filter(_is_memory, rows)]
     own = [row for row in operations if row.kvnode]
     if not own:
         return {}
@@ -89,7 +110,7 @@ def publish(results: Path, root: Path) -> None:
             "checkout without .venv: "
             f'PYTHON=/usr/bin/python3 make bench ARGS="{" ".join(missing)}"'
         )
-    write_rows(published, rows.values())
+    write_rows(published, filter(_is_published, rows.values()))
     all_tables = root / "build/bench/tables.md"
     all_tables.parent.mkdir(parents=True, exist_ok=True)
     all_tables.write_text(tables(list(rows.values())))

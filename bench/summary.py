@@ -90,12 +90,10 @@ COMPARED_STORE = "beside_etcd"
 PEAK_MEMORY = COMPARED_STORE, "peak memory"
 """This row is derived from those of all operations."""
 _SIZE = f"{STORES[COMPARED_STORE].keys / 1e6:g} million keys"
-LARGE_STORE = {
+LARGE_STORES = {
     (COMPARED_STORE, "`cold_start`: time"): f"{_SIZE}: first read after a reboot",
     PEAK_MEMORY: f"{_SIZE}: peak memory, without the page cache",
     (COMPARED_STORE, "`fill`: disk traffic"): f"{_SIZE}: disk I/O to load them in random order",
-}
-LARGE_STORES = LARGE_STORE | {
     (COMPARED_STORE, "`lists`: rate"): f"{_SIZE}: 40 concurrent lists after a reboot",
     (COMPARED_STORE, "`hashes`: time"): f"{_SIZE}: `endpoint hashkv` after a reboot",
     (COMPARED_STORE, "`defrag`: the bystander's wait"): f"{_SIZE}: longest stall in `defrag`",
@@ -126,17 +124,8 @@ README_TABLE = Table(
     | {
         ("idle", "Memory of a member"): "Memory of an idle member",
         FEEDER: "Bulk load by the same Go program",
-        ("single_list", "RangeStream, 5 kB values"): "One list of 5 kB values, as in Kubernetes",
-        ("cores", "Lists of 5 kB values, 4 gateways"): (
-            f"{cores.CONNECTIONS} concurrent lists of 5 kB values, 8 emulated cores, 4 gateways"
-        ),
-        ("cores", "Events to 1,000 watches, 1 gateway"): (
-            "Events to 1,000 watches, 8 emulated cores, 1 gateway"
-        ),
     }
-    | LARGE_STORE
 )
-"""The README's text refers to these rows by their position."""
 PAGE_TABLES = {
     "throughput": Table(THROUGHPUT, shows_cpu=True),
     "latency": Table(LATENCY),

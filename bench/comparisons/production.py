@@ -8,16 +8,13 @@ from __future__ import annotations
 
 import json
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import replace
 from typing import Any, NamedTuple
 
 from bench.comparisons.requests import IN_FLIGHT, point_name
-from bench.harness import other_build
-from bench.harness.network import Distance
 from bench.harness.rows import CPU_SUFFIX, Options, Row
-from bench.harness.servers import KEY_SET, WARM_UP_PART, Pair, Side, production_cluster, running
+from bench.harness.servers import KEY_SET, WARM_UP_PART, Pair, Side, production_cluster
 from tests.support.servers.etcd import find
 
 QUIET_RATE = 200
@@ -30,29 +27,13 @@ class Report(NamedTuple):
     cpu_ms: float
 
 
-def curves(options: Options, in_flight: Sequence[int] = IN_FLIGHT) -> Iterator[Row]:
+def curves(options: Options) -> Iterator[Row]:
     """Its measurements are half as long, because there are many."""
     pair = production_cluster(options)
     for kind in ("read", "put"):
-        for count in in_flight:
+        for count in IN_FLIGHT:
             reports = run_caller(pair, options.seconds / 2, kinds=[kind], in_flight=count)
             yield from _point_rows(point_name(kind, count), reports, kind)
-
-
-def single_puts(options: Options) -> Iterator[Row]:
-    """Compares this build with etcd, and the build of `--against` with etcd in the same rounds."""
-    own = replace(options, other_build=None)
-    set_ups = [(own, "kvnode"), (own, "baseline")]
-    if options.other_build:
-        set_ups.append((options, "baseline"))  # so each build runs right before or after etcd
-    with ExitStack() as stack:
-        sides = [stack.enter_context(running(*set_up, 3, mutual_tls=True)) for set_up in set_ups]
-        pair = Pair(options.scaled(0.1), sides)
-        kvnode, etcd, *other = run_caller(pair, options.seconds, kinds=["put"], in_flight=1)
-    yield from _point_rows("This build against etcd", [etcd, kvnode], "put")
-    if options.other_build:
-        name = f"{other_build.describe(options.other_build)} against etcd"
-        yield from _point_rows(name, [etcd, *other], "put")
 
 
 def quiet_cluster(options: Options) -> Iterator[Row]:
@@ -62,30 +43,6 @@ def quiet_cluster(options: Options) -> Iterator[Row]:
         for percentile in (50, 99):
             yield _latency_row(kind.capitalize(), reports, kind, percentile)
     yield _cpu_row("Puts and reads", reports)
-
-
-def cached_gets(options: Options) -> Iterator[Row]:
-    """Measures the GETs of Kubernetes 1.38, beside as many puts to another prefix.
-
-    The API server reads the store's revision. If its watch cache is older, it sends a progress
-    request, and waits for the watch to reach that revision.
-    """
-    pair = production_cluster(options)
-    reports = run_caller(pair, options.seconds, kinds=["put", "cached_get"], rate=QUIET_RATE)
-    for kind, name in (
-        ("cached_get", "A GET from the watch cache"),
-        ("revision", "Its read"),
-        ("progress", "Its progress request, if it needs one"),
-    ):
-        for percentile in (50, 99):
-            yield _latency_row(name, reports, kind, percentile)
-
-
-def at_a_distance(options: Options, distance: Distance, in_flight: Sequence[int]) -> Iterator[Row]:
-    """Measures light load and the throughput curves, on an emulated network."""
-    options = replace(options, distance=distance)
-    yield from quiet_cluster(options)
-    yield from curves(options, in_flight)
 
 
 def run_caller(pair: Pair, seconds: float, **load: Any) -> list[list[Report]]:

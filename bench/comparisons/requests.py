@@ -13,7 +13,6 @@ from bench.harness.servers import (
     Metered,
     Side,
     filled,
-    latency_row,
     ordinary_cluster,
     rate_row,
     row,
@@ -39,13 +38,6 @@ def point_name(kind: str, clients: int) -> str:
     return f"{KINDS[kind][0]}, {clients:,} in flight"
 
 
-def puts(options: Options) -> Iterator[Row]:
-    for clients in IN_FLIGHT:
-        results = ordinary_cluster(options).run(PUTS, clients=clients)
-        yield rate_row(point_name("put", clients), results, "put")
-        yield latency_row(point_name("put", clients), results, "put")
-
-
 def ends_of_curves(options: Options, members: int) -> Iterator[Row]:
     """The rows by which two builds are compared."""
     pair = filled(options.scaled(0.1), members)
@@ -55,23 +47,6 @@ def ends_of_curves(options: Options, members: int) -> Iterator[Row]:
             pair.run(KINDS[kind][1], clients=clients),
             kind,
         )
-
-
-def native_puts(options: Options) -> Iterator[Row]:
-    yield rate_row(
-        "Puts, 1,000 in flight, kvnode over ZeroMQ",
-        ordinary_cluster(options).run(PUTS, native=True),
-    )
-
-
-def native_batches(options: Options) -> Iterator[Row]:
-    batch = {"kind": "batch", "txn_ops": 100}
-    yield row(
-        "Txns of 100 puts, 50 in flight, kvnode over ZeroMQ",
-        "keys/s",
-        filled(options, 3).run({"batch": batch}, native=True, clients=50, watchers=[]),
-        lambda metered: metered.measurement.operations["batch"].key_rate,
-    )
 
 
 def list_name(keys: int, writes: str) -> str:

@@ -1,40 +1,24 @@
-"""A single member with much data: loading, garbage collection, restarts and snapshots."""
+"""The CPU time of one member for values that need several pages of LMDB."""
 
 from __future__ import annotations
 
 import os
-import subprocess
 import time
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import islice
-from typing import NamedTuple
 
 from bench.harness.rows import Options, Row
 from bench.harness.servers import (
-    PUTS,
     SIDES,
     START_SECONDS,
-    TIMEOUT_SECONDS,
-    Metered,
-    Pair,
     Side,
     alternate,
-    both_running,
-    device_bytes,
-    filled,
-    latency_row,
-    rate_row,
     running,
-    unstarted,
-    urls_of,
 )
 from kvnode import Client, delete, put
 from kvnode.base.limits import MIB
 from kvnode.client.conditions import Operation
-from tests.support.servers.etcd import find
-from tests.support.servers.node import CLI
-from tests.support.servers.process import Server
 from tests.support.waiting import wait_until
 
 IDLE_SECONDS = 3.0  # several flush intervals
@@ -42,63 +26,6 @@ IDLE_CPU_MS = 100.0  # an idle server takes less in that time
 LARGE_VALUE_KILOBYTES = 5, 9, 30, 100, 1000
 LARGE_VALUES_BYTES = 100 * MIB  # of each size
 LIST_REPEATS = 3
-RESTORE_FLAGS = "--data-dir", "--name", "--initial-cluster", "--initial-advertise-peer-urls"
-
-
-class Loaded(NamedTuple):
-    """What a load cost. The time and the bytes include the clean stop after it."""
-
-    keys_per_second: float
-    device_mib: float
-    memory_mib: float
-
-
-def load(options: Options, part: float, value_size: int) -> Iterator[Row]:
-    """Loads `part` times the usual number of keys into a new server in each measurement."""
-    options = options.scaled(part)
-
-    def measure(name: str) -> Loaded:
-        with running(options, name) as side:
-            before = device_bytes(options.folder)
-            ((metered,),) = Pair(options, [side], value_size).loads
-            used = side.node.memory()
-            side.clients.close()
-            seconds = metered.measurement.operations["load"].seconds + side.node.stop()
-            return Loaded(
-                options.keys / seconds,
-                (device_bytes(options.folder) - before) / MIB,
-                (used.pss_anon + used.pss_shmem) / MIB,
-            )
-
-    rates, written, memory = zip(
-        *(
-            map(list, zip(*measurements, strict=True))
-            for measurements in alternate(options.rounds, SIDES, measure)
-        ),
-        strict=True,
-    )
-    what = f"{options.keys:,} values of {value_size:,} bytes"
-    yield Row(f"Load of {what}, by Txns of 100 puts", "keys/s", *rates)
-    if all(written[0]):
-        yield Row(f"Written to the device for {what}", "MiB", *written, higher=False)
-    yield Row(f"Anonymous and shared memory with {what}", "MiB", *memory, higher=False)
-
-
-def compacted_puts(options: Options, part: float, value_size: int) -> Iterator[Row]:
-    """A measurement has three compactions. The warm-up has one more, to start GC."""
-    options = options.scaled(part)
-    every = options.seconds
-    operations = PUTS | {"compact": {"kind": "compact", "every": every}}
-    with both_running(options) as sides:
-        results = Pair(options, sides, value_size).run(
-            operations, warm_up=every, duration=3 * every
-        )
-    yield rate_row(
-        f"Puts of {value_size:,} bytes on {options.keys:,} keys, 1,000 in flight, "
-        f"compacted every {every:.3g} s",
-        results,
-        "put",
-    )
 
 
 def after_mass_delete(options: Options) -> Iterator[Row]:
@@ -173,80 +100,3 @@ def _cpu_ms_when_idle(side: Side) -> float:
 def _write(client: Client, operations: Iterator[Operation], per_request: int = 100) -> None:
     while some := list(islice(operations, per_request)):
         client.txn(then=some)
-
-
-def puts_beside_defragmentation(options: Options) -> Iterator[Row]:
-    pair = filled(options)
-
-    def measure(side: Side) -> Metered:
-        workload = pair.workload(PUTS, rate=500, clients=10_000)
-        with side.target.client() as client:
-            return side.run_beside(client.defragment, workload, timeout=START_SECONDS)
-
-    yield latency_row("Puts at 500/s beside a defragmentation", pair.measure_both(measure))
-
-
-def restart(options: Options) -> Iterator[Row]:
-    pair = filled(options)
-
-    def after_writes(side: Side) -> float:
-        pair.rewrite(side, options.keys // 10)
-        return _restart_seconds(side)
-
-    yield Row(
-        "From kill -9 after a burst of writes, to the first read",
-        "s",
-        *pair.measure_both(after_writes),
-        higher=False,
-    )
-
-
-def _restart_seconds(side: Side) -> float:
-    side.node.kill()
-    return _start_seconds(side.node)
-
-
-def _start_seconds(node: Server) -> float:
-    """Starts a sole member that has data, and returns the time up to its first read."""
-    started = time.monotonic()
-    node.start(START_SECONDS)
-    with Client(urls_of([node]), TIMEOUT_SECONDS) as client:
-        if client.range("any").revision <= 1:
-            raise RuntimeError(f"{node.name} has started without its data")
-        return time.monotonic() - started
-
-
-def snapshots(options: Options) -> Iterator[Row]:
-    """Each side uses its own commands.
-
-    A restore counts up to the first read: kvnode builds its index in the command, and etcd at the
-    start.
-    """
-
-    def seconds(side: Side, etcd_program: str, *words: str) -> float:
-        program = [find(etcd_program)] if side.name == "etcd" else side.node.argv[: len(CLI)]
-        started = time.monotonic()
-        subprocess.run(
-            [*program, "snapshot", *words, options.folder / side.name],
-            check=True,
-            env=side.node.env,
-            capture_output=True,
-            timeout=START_SECONDS,
-        )
-        return time.monotonic() - started
-
-    def save(side: Side) -> float:
-        return seconds(side, "etcdctl", "save", "--endpoints", side.target.urls[0])
-
-    def restore(side: Side) -> float:
-        with unstarted(options, side.name) as cluster:
-            (node,) = cluster.nodes
-            flags = (f"{name}={node.flag(name)}" for name in RESTORE_FLAGS)
-            command_seconds = seconds(side, "etcdutl", "restore", *flags)
-            return command_seconds + _start_seconds(node)
-
-    pair = filled(options)
-    yield Row("Snapshot save", "s", *pair.measure_both(save), higher=False)
-    yield Row(
-        "Snapshot restore, start and first read", "s", *pair.measure_both(restore), higher=False
-    )

@@ -52,7 +52,6 @@ QUIET_ETCD = ("--warning-apply-duration=1m", "--warning-unary-request-duration=1
 TIMEOUT_SECONDS = 60.0
 START_SECONDS = 1800.0
 WARM_UP_PART = 0.1
-SECTOR_BYTES = 512
 
 
 class Metered(NamedTuple):
@@ -170,14 +169,6 @@ def send_signal(node: Server, number: int) -> None:
             os.kill(pid, number)
 
 
-def device_bytes(folder: Path) -> int:
-    """Returns what all programs have written to the folder's device, or 0 if it has none."""
-    os.sync()
-    device = folder.stat().st_dev
-    stat = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
-    return int(stat.read_text().split()[6]) * SECTOR_BYTES if stat.exists() else 0
-
-
 @contextmanager
 def unstarted(
     options: Options,
@@ -274,8 +265,8 @@ class Pair:
         workload = self.workload(
             {"load": load}, clients=50, total=-(-options.keys // 100), duration=0, warm_up=0
         )
-        self.loads = run_rounds(1, sides, lambda side: side.run(workload))
-        for side, (metered,) in zip(sides, self.loads, strict=True):
+        loads = run_rounds(1, sides, lambda side: side.run(workload))
+        for side, (metered,) in zip(sides, loads, strict=True):
             loaded = metered.measurement.operations["load"]
             if loaded.keys != options.keys:
                 raise RuntimeError(
@@ -320,19 +311,10 @@ class Pair:
         """Measures the sides alternately. Returns a list of results for each side."""
         return run_rounds(self.options.rounds, self.sides, measure)
 
-    def run(
-        self, operations: dict[str, Any], native: bool = False, **fields: Any
-    ) -> list[list[Metered]]:
-        """Compacts, and lets the sides alternate. With `native`, kvnode is loaded over ZeroMQ."""
-
-        def measure(side: Side) -> Metered:
-            workload = self.workload(operations, **fields)
-            if native and side.name != "etcd":
-                return side.run(workload, urls=side.native_urls())
-            return side.run(workload)
-
+    def run(self, operations: dict[str, Any], **fields: Any) -> list[list[Metered]]:
+        """Compacts, and lets the sides alternate."""
         self.compact()
-        return self.measure_both(measure)
+        return self.measure_both(lambda side: side.run(self.workload(operations, **fields)))
 
 
 def row(

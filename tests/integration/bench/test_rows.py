@@ -15,8 +15,6 @@ from unittest.mock import Mock
 import pytest
 
 from bench.__main__ import main, measure
-from bench.comparisons.production import single_puts
-from bench.comparisons.storage import snapshots
 from bench.groups import GROUPS, SHORT, USUAL, Group
 from bench.harness import emulated_cores, network
 from bench.harness.chart import chart
@@ -153,12 +151,12 @@ def test_four_times_the_value_is_four_times_the_height() -> None:
     )
 
 
-def test_publishing_drops_the_rows_that_no_group_has_any_more(root: Path) -> None:
-    published, storm = root / "docs/reference/benchmarks.json", ("storm_cpu", "earlier")
+def test_only_the_rows_behind_the_tables_are_kept(root: Path) -> None:
+    published = root / "docs/reference/benchmarks.json"
+    storm = "storm_waits", "`connections`, 1,000: resume all"
     save_rows(published, measured([("gone", "x"), ("failover", "old name"), storm], 1))
-    new = README_ROWS | {("storm_cpu", "later")}
-    publish_rows(measured(new, 1), root)
-    assert {(row.group, row.name) for row in read_rows(published)} == new | {storm}
+    publish_rows(measured(README_ROWS | {("storm_cpu", "in no table")}, 1), root)
+    assert {(row.group, row.name) for row in read_rows(published)} == README_ROWS | {storm}
 
 
 @pytest.mark.parametrize("quiet", [[], measured([QUIET_PUT], 1, "a custom Python")])
@@ -180,14 +178,14 @@ def test_the_summary_names_rows_that_exist() -> None:
     assert SHOWN - {(row.group, row.name) for row in rows} == {PEAK_MEMORY}  # which is derived
 
 
-def test_the_readme_shows_the_peak_memory_of_each_side(root: Path) -> None:
+def test_the_page_shows_the_peak_memory_of_each_side(root: Path) -> None:
     def side(**megabytes: int) -> list[outcomes.Outcomes]:
         return [{name: outcomes.Outcome(private_bytes=n * 10**6) for name, n in megabytes.items()}]
 
     etcd, kvnode = side(lists=7, load=9, defrag=8), side(lists=1, load=2, defrag=3)
     store = outcomes.published_rows("beside_etcd", etcd, kvnode)
     publish_rows([*measured(README_ROWS, 1), *store], root)
-    assert "page cache | 9 MB | **3 MB** |" in (root / "README.md").read_text()
+    assert "page cache | 9 MB | 3 MB |" in (root / "docs/reference/benchmarks.md").read_text()
 
 
 def test_later_rows_are_published_with_their_own_run_and_cpu_time(root: Path) -> None:
@@ -275,14 +273,6 @@ def test_the_short_groups_have_the_rows_that_the_pages_show(tmp_path: Path) -> N
     assert without_sizes(rows) >= without_sizes([*SHOWN, *map(cpu_key, PROTOCOLS)])
 
 
-@pytest.mark.slow(seconds=20)
-def test_two_builds_are_compared_with_the_same_rounds_of_etcd(tmp_path: Path) -> None:
-    require("etcd")
-    options = Options(10_000, 0.5, 1, tmp_path / "files", other_build=ROOT)
-    own, other = (row for row in single_puts(options) if row.unit == "/s")
-    assert own.baseline == other.baseline and own.kvnode != other.kvnode
-
-
 @pytest.mark.slow(seconds=150)
 def test_one_run_measures_on_loopback_and_in_zones() -> None:
     if reason := network.missing():
@@ -312,25 +302,8 @@ def test_without_root_emulations_are_left_out_unless_they_are_named(
     assert run.call_count == 1
 
 
-@pytest.mark.slow(seconds=30)
-def test_a_restored_snapshot_is_read(tmp_path: Path) -> None:
-    require("etcd")
-    groups = {"snapshots": Group("Snapshots", [snapshots])}
-    assert len(rows_of(groups, Options(1000, 0.5, 1, tmp_path / "files"))) == 2
-
-
 @pytest.mark.slow(seconds=40)
-@pytest.mark.parametrize(
-    ("name", "count"),
-    [
-        ("builds", 6),
-        ("bulk", 1),
-        ("single_list", 10),
-        ("import", 5),
-        ("publication", 1),
-        ("cached_gets", 6),
-    ],
-)
+@pytest.mark.parametrize(("name", "count"), [("builds", 6), ("single_list", 10), ("import", 2)])
 def test_two_builds_are_compared(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, count: int
 ) -> None:
