@@ -240,7 +240,7 @@ def test_each_extra_is_enough_for_its_commands(dist: Path, tmp_path: Path, extra
         assert packages == {"kvnode", "dnspython", "pyzmq", "setproctitle"}
         for command, needed in NEED_AN_EXTRA.items():
             done = installed.run("kvnode", *command.split())
-            assert done.returncode == 1 and f"kvnode-*.whl)[{needed}]" in done.stdout, done
+            assert done.returncode == 1 and f"the extra `{needed}`" in done.stdout, done
 
 
 @pytest.mark.slow(seconds=180)
