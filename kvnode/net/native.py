@@ -18,8 +18,8 @@ Invariants:
   2. Decoded bodies are copies, so they do not keep the message alive.
   3. Unknown fields, flags and opcodes are ignored.
 
-HELLO and HELLO_OK are encoded without the protobuf library, so a short-lived client imports that
-library only when it inspects a response.
+HELLO and HELLO_OK are encoded by base/wire/protobuf_wire.py, because the client does not depend on
+the protobuf library.
 """
 
 from __future__ import annotations
