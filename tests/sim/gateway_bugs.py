@@ -1,4 +1,4 @@
-"""Deliberate bugs with several gateways, which release 0.5 had. `bugs` lists and runs them."""
+"""Deliberate bugs with several gateways. `bugs` lists and runs them."""
 
 from __future__ import annotations
 

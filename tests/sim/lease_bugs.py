@@ -56,9 +56,6 @@ def follower_forwards_no_keep_alives(patch: Patch) -> None:
     patch.setattr(LeaseRequests, "forward", lambda requests, now: None)
 
 
-# Release 0.6 had the following bugs.
-
-
 def lease_timed_before_a_stall_is_excluded(patch: Patch) -> None:
     patch.setattr(Lessor, "_catch_up", Lessor.time)
 

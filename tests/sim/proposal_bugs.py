@@ -26,7 +26,7 @@ def resent_write_reported_as_failed(patch: Patch) -> None:
 
 
 def gateway_ignores_the_deadline(patch: Patch) -> None:
-    """A gateway keeps and resends a proposal for as long as it has no result, as in release 0.2."""
+    """A gateway keeps and resends a proposal for as long as it has no result."""
     patch.setattr(ClusterView, "request_timeout", lambda _: math.inf)
 
 

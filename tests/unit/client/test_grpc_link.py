@@ -83,7 +83,7 @@ def test_an_unexecuted_request_is_retried_on_another_member(
 
 
 def test_lost_and_refused_connections_keep_no_buffers(stub: Callable[[Answer], GrpcStub]) -> None:
-    """The archiver opens a new client after each failure, and grew by 300 KiB each time."""
+    """The archiver opens a new client after each failure, so a leak would add up."""
     dead, server = stub(script()), stub(script(*["close", b""] * 10))
     dead.close()
     with no_collection():

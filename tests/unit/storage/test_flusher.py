@@ -181,7 +181,7 @@ def test_an_entry_without_room_waits_for_the_flush(
 def test_a_repeated_entry_does_not_pass_the_keys_of_its_first_attempt(
     database: WritableDatabase, is_flushing: bool
 ) -> None:
-    """Each new record passed all of them, so a large delete took quadratic time."""
+    """If each new record passed all of them, a large delete would take quadratic time."""
 
     def write(request: Request) -> None:
         index = state.machine.applied_index + 1
