@@ -85,12 +85,12 @@ def test_javascript_types(javascript: Path) -> None:
     programs.build(["node", "node_modules/typescript/bin/tsc"], javascript)
 
 
-def test_main_readme(tmp_path: Path, javascript: Path) -> None:
+def test_the_example_of_the_installation_guide(tmp_path: Path, javascript: Path) -> None:
     """Follows the example's first line, in a folder where nothing is installed or built."""
     (javascript / "node_modules").unlink()
     (javascript / "src" / "schemas.json").unlink()
     with Node(tmp_path / "data") as node, Client(node.endpoint, timeout=60) as client:
-        program = example(ROOT / "README.md", "js", node.endpoint)
+        program = example(ROOT / "docs/guides/install.md", "js", node.endpoint)
         steps = re.match(r"// Save as (\S+), and run there: (.+)", program)
         assert steps
         (tmp_path / steps[1]).write_text(program)

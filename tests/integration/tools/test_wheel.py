@@ -182,7 +182,9 @@ def test_the_wheel_has_every_file(dist: Path) -> None:
 
 @pytest.mark.slow(seconds=180)
 def test_the_examples_of_the_readme_run(dist: Path, tmp_path: Path) -> None:
-    installed = Installed(tmp_path, dist, re.findall(r"pip install .*\[(.*)\]", README)[-1])
+    guide = (ROOT / "docs/guides/install.md").read_text()
+    (extras,) = re.findall(r"pip install .*\.whl\)\[(.*)\]", guide)
+    installed = Installed(tmp_path, dist, extras)
     port, zmq_port, peer_port = free_ports(3)
     installed.env["KVNODE_ENDPOINTS"] = address = f"127.0.0.1:{port}"
     with installed.start(
