@@ -184,7 +184,7 @@ class LoadDriver:
             gc.unfreeze()
             sys.setswitchinterval(switch_seconds)
             guard.join()
-            self._quota.end(delete_bytes(self._sets))
+            self._quota.end(delete_bytes(self._sets), has_written=self._loop.written_bytes > 0)
         measurement = self._result(cpu, observer.stopped)
         return replace(measurement, servers=server_figures, notes=measurement.notes + notes)
 

@@ -106,9 +106,13 @@ class QuotaShare:
         allowed, _ = self._claim_share(kept, held, least)
         return allowed
 
-    def end(self, kept: int) -> None:
-        """Gives up what a load has not used. Blocking: for COMMIT_SECONDS. Errors: none."""
-        time.sleep(COMMIT_SECONDS)
+    def end(self, kept: int, has_written: bool) -> None:
+        """Gives up what a load has not used. Errors: none.
+
+        Blocking: for COMMIT_SECONDS, until the store's size includes the load's writes.
+        """
+        if has_written:
+            time.sleep(COMMIT_SECONDS)
         with suppress(KvnodeError):
             self._claim(kept, RESTING_CLAIM_SECONDS)
 

@@ -67,7 +67,7 @@ def test_runs_that_claim_at_once_never_get_more_than_the_room(node: Node, client
         quotas = [quota_of(stack, Target("test", [url(node)], 60)) for _ in range(12)]
         # With more kept, the other eleven can leave under 1% to a run that loses every race.
         room, kept = quotas[0].fullest().room, 8 * MIB
-        list(pool.map(lambda quota: quota.end(kept), quotas))
+        list(pool.map(lambda quota: quota.end(kept, has_written=True), quotas))
         held = [0] * len(quotas)
         for _ in range(3):
             held = list(pool.map(lambda quota, old: quota.renew(kept, old), quotas, held))
