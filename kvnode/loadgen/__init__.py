@@ -2,7 +2,8 @@
 
 A `workload` says what to send, and a `target` is where it goes. A `measurement` runs one workload
 on one target, with the compiled loop in _core/loadgen. The `runner` lets targets alternate, and
-collects their `results`, which `summary` prepares for the `terminal` and the `report`.
+collects their `results`. `judging` gives those a verdict, and `output` shows both.
+Programs use all of it through `api`.
 """
 
 from kvnode.base.extras import need

@@ -35,7 +35,7 @@ from kvnode.loadgen.connections import connections
 from kvnode.loadgen.quota import QUOTA_PART, UNLIMITED_BYTES, QuotaShare
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.request_plans import sources
-from kvnode.loadgen.results import CLIENTS_LIMIT, Figures, Measurement
+from kvnode.loadgen.results import CLIENTS_LIMIT, Case, Figures, Measurement
 from kvnode.loadgen.servers import ServerMetrics
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload
@@ -72,6 +72,9 @@ class Observer:
 
     def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
         """The recorder has added the outcomes of an interval."""
+
+    def on_step(self, target: str, case: Case, outcome: str) -> None:
+        """A step of a sweep has ended."""
 
 
 def delete_bytes(sets: Iterable[KeySet]) -> int:

@@ -76,7 +76,7 @@ class PrefixSandbox:
     The constructor calls `check_endpoints`, and raises CallerError if that fails. Entering may
     write a key, so create the sandboxes of all targets before you enter the first.
 
-    parent: the run's own prefix starts with this.
+    parent: the run's own prefix is a folder in this one.
     verify: check the responses and events.
     compact: allow compactions, and compact after removing keys.
     keep: leave the keys in the store, and use those that an earlier run has left.
@@ -104,8 +104,8 @@ class PrefixSandbox:
         except KvnodeError as error:
             raise _unusable(target, str(error)) from error
         self.observer = observer or Observer()
-        self.prefix = f"{parent}{os.urandom(4).hex()}/"
-        self._parent = parent
+        self._parent = parent.removesuffix("/") + "/"
+        self.prefix = f"{self._parent}{os.urandom(4).hex()}/"
         self._verify = verify
         self._compact = compact
         self._keep = keep

@@ -8,6 +8,7 @@ With several numbers of clients, a workload has a case for each of these *concur
 
 from __future__ import annotations
 
+import json
 import os
 import platform
 import time
@@ -15,16 +16,16 @@ from collections import Counter
 from collections.abc import Sequence
 from math import isfinite
 from pathlib import Path
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 import msgspec
 from hdrh.histogram import HdrHistogram
-from msgspec import Struct, field
+from msgspec import Meta, Struct, field
 
 from kvnode import __version__
 from kvnode._core.loadgen.tally import WRONG
 from kvnode.base.errors import ConfigError, require_format
-from kvnode.loadgen.workload import Workload
+from kvnode.loadgen.workload import Count, Workload
 
 FORMAT = 2
 ALL = "all"
@@ -45,14 +46,14 @@ def new_histogram() -> HdrHistogram:
 class Figures(Struct):
     """What one operation did. `count` is its successful requests, or its events for a watch."""
 
-    seconds: float
-    count: int
+    seconds: Annotated[float, Meta(gt=0)]
+    count: Count
     keys: int
     """Keys written or returned."""
-    rate: float
+    rate: Annotated[float, Meta(ge=0)]
     key_rate: float
     """These two are per second, and leave out the responses that arrived after `seconds`."""
-    errors: dict[str, int]
+    errors: dict[str, Count]
     histogram: str
     """The latencies in microseconds, in HdrHistogram's compressed base64 encoding. A request that
     got no response, or was never sent, counts with the time that it waited."""
@@ -70,11 +71,23 @@ class Figures(Struct):
         """The number of errors of all kinds."""
         return sum(self.errors.values())
 
+    @property
+    def samples(self) -> int:
+        """The number of latencies. A watch has one for each response, and not for each event."""
+        return int(self.decoded().get_total_count())
+
+    def decoded(self) -> HdrHistogram:
+        """Returns the histogram. Errors: ValueError if it is corrupt."""
+        histogram = new_histogram()
+        try:
+            histogram.decode_and_add(self.histogram)
+        except Exception as error:  # hdrh's errors have no common base class
+            raise ValueError("a histogram is corrupt") from error
+        return histogram
+
     def latencies(self, percentiles: Sequence[float]) -> list[float]:
         """Returns the latency at each percentile (0 to 100), or NaN if there is none."""
-        by_percentile = HdrHistogram.decode(self.histogram).get_percentile_to_value_dict(
-            percentiles
-        )
+        by_percentile = self.decoded().get_percentile_to_value_dict(percentiles)
         return [by_percentile.get(percentile, float("nan")) / 1e6 for percentile in percentiles]
 
     def latency(self, percentile: float) -> float:
@@ -116,7 +129,7 @@ class Point(NamedTuple):
 class ServerFigures(Struct):
     """What one member's /metrics have counted in `seconds`, which include the warm-up."""
 
-    seconds: float
+    seconds: Annotated[float, Meta(gt=0)]
     cpu_seconds: float
     elections: int
     sync_seconds: float
@@ -146,6 +159,10 @@ class Measurement(Struct):
     servers: dict[str, ServerFigures] = field(default_factory=dict)
     """By the name of each member whose /metrics could be read."""
 
+    def __post_init__(self) -> None:
+        if ALL not in self.operations:
+            raise ValueError(f"the operation `{ALL}` is missing")
+
     @property
     def limits(self) -> list[str]:
         """Those of LIMITS that apply. With any of them, the store may be able to do more."""
@@ -163,13 +180,18 @@ class Measurement(Struct):
         return any(text.startswith(WRONG) for text in errors + self.findings)
 
 
-def over_rounds(measurements: Sequence[Measurement], operation: str) -> Figures:
-    """Returns an operation's figures over all measurements of a target."""
-    parts = [
+def by_round(measurements: Sequence[Measurement], operation: str) -> list[Figures]:
+    """Returns an operation's figures in each measurement that has it."""
+    return [
         measurement.operations[operation]
         for measurement in measurements
         if operation in measurement.operations
     ]
+
+
+def over_rounds(measurements: Sequence[Measurement], operation: str) -> Figures:
+    """Returns an operation's figures over all measurements of a target."""
+    parts = by_round(measurements, operation)
     return combine(parts, sum(part.seconds for part in parts))
 
 
@@ -177,7 +199,9 @@ class Case(Struct):
     """One workload, and the measurements of each target."""
 
     workload: Workload
-    measurements: dict[str, list[Measurement]] = field(default_factory=dict)
+    measurements: dict[str, Annotated[list[Measurement], Meta(min_length=1)]] = field(
+        default_factory=dict
+    )
     load: int = 0
     """In a sweep, the number of nodes or the rate."""
     paired: bool = True
@@ -196,11 +220,25 @@ class Capacity(Struct):
     load: int
     unit: str
     limit: str
+    inconclusive: str = ""
+    """Why a step could not be judged, if there was such a step."""
 
     @property
     def is_lower_bound(self) -> bool:
         """Whether one of LIMITS may have ended the search, and not the store's speed."""
         return any(limit in self.limit for limit in LIMITS)
+
+
+def figure(value: float) -> str:
+    """Formats a number with at least three significant digits."""
+    if not isfinite(value):
+        return "-"
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def describe_clients(count: int) -> str:
+    """Names a concurrency level."""
+    return "1 client" if count == 1 else f"{count:,} clients"
 
 
 def describe_machine() -> str:
@@ -223,6 +261,13 @@ class Run(Struct, kw_only=True):
     verified: bool = False
     leftovers: list[str] = field(default_factory=list)
     """What stays in the targets, and how to remove it."""
+    baselines: dict[str, str] = field(default_factory=dict)
+    """In a comparison of saved runs, the first run's counterpart of each later target, or ""."""
+
+    def __post_init__(self) -> None:
+        named = {target for case in self.cases for target in case.measurements}
+        if unknown := named.union(self.capacities) - self.targets.keys():
+            raise ValueError(f"`targets` lacks {min(unknown)}")
 
     def varies_clients(self, workload: str) -> bool:
         """Returns whether the workload with this name has several concurrency levels."""
@@ -233,6 +278,16 @@ class Run(Struct, kw_only=True):
         """Returns a case's number of clients if it is one of several levels, and otherwise 0."""
         is_level = not case.load and self.varies_clients(case.workload.name)
         return case.workload.clients if is_level else 0
+
+    def title(self, case: Case) -> str:
+        """Names a case."""
+        text = case.workload.name
+        if case.workload.nodes:
+            text += f", {case.workload.nodes:,} nodes"
+        elif case.load:
+            text += f" at {case.load:,}/s"
+        level = self.level(case)
+        return f"{text}, {describe_clients(level)}" if level else text
 
     def series(self) -> list[list[Case]]:
         """Groups the measured cases: the steps of a sweep, a workload's levels, or a single case.
@@ -249,10 +304,6 @@ class Run(Struct, kw_only=True):
             for cases in groups.values()
         ]
 
-    def encode(self) -> bytes:
-        """Returns the run as JSON."""
-        return msgspec.json.encode(self)
-
 
 class _Version(Struct):
     format: int
@@ -260,45 +311,11 @@ class _Version(Struct):
 
 def read_run(path: Path) -> Run:
     """Reads a saved run. Errors: OSError, CallerError."""
-    data = path.read_bytes()
     try:
-        require_format(str(path), msgspec.json.decode(data, type=_Version).format, FORMAT)
-        return msgspec.json.decode(data, type=Run)
-    except msgspec.DecodeError as error:
-        raise ConfigError(f"{path} was not written by `kvnode bench --save`: {error}") from None
-
-
-def merge_runs(runs: dict[str, Run]) -> Run:
-    """Puts runs side by side. Their labels become part of the targets' names.
-
-    If a run has several concurrency levels of a workload, only equal levels are compared.
-    """
-    merged = Run(targets={}, cases=[], verified=all(run.verified for run in runs.values()))
-    for name in ("version", "started", "machine"):
-        setattr(merged, name, "; ".join(dict.fromkeys(getattr(run, name) for run in runs.values())))
-    cases: dict[tuple[str, int, int], Case] = {}
-    for label, run in runs.items():
-        names = {name: f"{label}/{name}" if len(run.targets) > 1 else label for name in run.targets}
-        merged.targets |= {names[name]: about for name, about in run.targets.items()}
-        merged.capacities |= {names[name]: capacity for name, capacity in run.capacities.items()}
-        for case in run.cases:
-            has_levels = any(other.varies_clients(case.workload.name) for other in runs.values())
-            level = case.workload.clients if has_levels and not case.load else 0
-            key = case.workload.name, case.load, level
-            first = cases.setdefault(key, Case(case.workload, load=case.load, paired=False))
-            for name, measurements in case.measurements.items():
-                first.measurements[names[name]] = measurements
-                workload = case.workload_of(name)
-                different = [
-                    setting
-                    for setting in Workload.__struct_fields__
-                    if getattr(workload, setting) != getattr(first.workload, setting)
-                ]
-                if different:
-                    first.other_workloads[names[name]] = workload
-                    measurements[0].notes.append(
-                        f"Its workload differs in: {', '.join(different)}."
-                    )
-    merged.cases = list(cases.values())
-    merged.cases = [case for series in merged.series() for case in series]
-    return merged
+        document = json.loads(path.read_bytes())
+        require_format(str(path), msgspec.convert(document, _Version).format, FORMAT)
+        return msgspec.convert(document, Run)
+    except (ValueError, RecursionError, msgspec.ValidationError) as error:
+        raise ConfigError(
+            f"{path} was not written by `kvnode bench --save`, or is incomplete: {error}"
+        ) from None

@@ -8,7 +8,8 @@ A machine's speed drifts. So the targets alternate, in the opposite order in eve
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from math import sqrt
 from typing import Any
@@ -16,7 +17,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from kvnode.base.limits import MIB
-from kvnode.loadgen.objectives import Objective, misses
+from kvnode.loadgen.judging.objectives import Objective
+from kvnode.loadgen.judging.verdicts import Verdict, judge_step
 from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.quota import QuotaError
 from kvnode.loadgen.results import QUOTA_LIMIT, Capacity, Case, Run
@@ -46,6 +48,26 @@ def overview(targets: int, rounds: int, levels: Sequence[dict[str, Any]]) -> lis
             timing = {} if "total" in changes else {"duration": seconds, "warm_up": seconds / 6}
             workloads.append(read_workload(name, **{**short, **timing, **changes}))
     return workloads
+
+
+def default_rounds(targets: int) -> int:
+    """Returns the number of rounds. A comparison needs several, to show its noise."""
+    return 3 if targets > 1 else 1
+
+
+@contextmanager
+def recording(sandboxes: Sequence[PrefixSandbox], run: Run) -> Iterator[None]:
+    """Enters the sandboxes for the block that measures. Completes `run`, also after an error."""
+    try:
+        with ExitStack() as stack:
+            for sandbox in sandboxes:
+                stack.enter_context(sandbox)
+            run.targets = {sandbox.target.name: sandbox.about for sandbox in sandboxes}
+            yield
+    finally:
+        for case in run.cases:
+            case.workload = sandboxes[0].with_actual_key_sizes(case.workload)
+        run.leftovers = [sandbox.leftover for sandbox in sandboxes if sandbox.leftover]
 
 
 def run_rounds(sandboxes: Sequence[PrefixSandbox], case: Case, rounds: int) -> None:
@@ -99,7 +121,10 @@ def sweep(
 ) -> None:
     """Finds each target's highest load that meets the objectives, and adds all steps to `run`.
 
-    A load is a number of nodes if the workload has nodes, and otherwise a rate.
+    A load is a number of nodes if the workload has nodes, and otherwise a rate. A step with too few
+    samples is no result, and only a higher load can bring more. So the search goes on above it.
+
+    objectives: absolute ones.
     """
     unit = "nodes" if workload_at(first).nodes else "requests/s"
     searches = {sandbox: CapacitySearch(min(first, most), most) for sandbox in sandboxes}
@@ -109,33 +134,41 @@ def sweep(
             if case is None:
                 case = Case(workload_at(search.load), load=search.load)
                 run.cases = sorted([*run.cases, case], key=lambda case: case.load)
-            limit = _try_load(sandbox, case, objectives, rounds)
+            verdict, outcome = _try_load(sandbox, case, objectives, rounds)
             if sandbox.observer.stopped:
                 return
-            search.record(passed=not limit)
+            sandbox.observer.on_step(sandbox.target.name, case, outcome)
+            search.record(passed=verdict != Verdict.FAILED)
             capacity = run.capacities.setdefault(
                 sandbox.target.name, Capacity(load=0, unit=unit, limit="No higher load was tried.")
             )
-            capacity.load = search.passed
-            if limit:
-                capacity.limit = f"At {case.load:,}, {limit}."
+            if verdict == Verdict.PASSED:
+                capacity.load = case.load
+            elif verdict == Verdict.FAILED:
+                capacity.limit = f"At {case.load:,}, {outcome}."
+            else:
+                capacity.inconclusive = f"At {case.load:,}, {outcome}."
 
 
 def _try_load(
     sandbox: PrefixSandbox, case: Case, objectives: Sequence[Objective], rounds: int
-) -> str:
-    """Returns why the target can't sustain this load, or "" if it does."""
-    no_room = f"{QUOTA_LIMIT}, so it may carry more"
+) -> tuple[Verdict, str]:
+    """Returns whether the target sustains this load, and the same as a part of a sentence."""
+    no_room = Verdict.FAILED, f"{QUOTA_LIMIT}, so it may carry more"
     try:
         run_rounds([sandbox], case, rounds)
     except QuotaError:
         return no_room
-    measurements = case.measurements.get(sandbox.target.name, [])
+    if sandbox.observer.stopped:
+        return Verdict.INCONCLUSIVE, "it was interrupted"
+    measurements = case.measurements[sandbox.target.name]
     if any(measurement.reached_quota for measurement in measurements):
         return no_room
-    missed = misses(objectives, measurements) if measurements else []
-    if not missed:
-        return ""
+    verdict, which = judge_step(objectives, case, sandbox.target.name)
+    if verdict == Verdict.PASSED:
+        return verdict, "it met the objectives"
+    if verdict == Verdict.INCONCLUSIVE:
+        return verdict, f"it was inconclusive for {which}"
     limits = dict.fromkeys(limit for measurement in measurements for limit in measurement.limits)
     doubt = f", but {' and '.join(limits)}" if limits else ""
-    return f"it missed {', '.join(missed)}{doubt}"
+    return verdict, f"it missed {which}{doubt}"

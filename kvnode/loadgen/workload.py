@@ -263,10 +263,12 @@ def _change(workload: Workload, field: str, value: Any) -> None:
     elif field in Watchers.__struct_fields__:
         workload.watchers = workload.watchers or [Watchers(first_keys)]
         parts = workload.watchers
-    else:
+    elif field in WorkloadOperation.__struct_fields__:
         parts = [
             operation for operation in operations if operation.kind in _KINDS_WITH.get(field, KINDS)
         ]
+    else:
+        raise ValueError(f"`{field}` is not a field of a workload")
     if not parts:
         raise ValueError(f"none of its operations can have `{field}: {value}`")
     for part in parts:

@@ -22,6 +22,7 @@ from unittest.mock import patch
 
 from kvnode.client.blocking import _InnerAttribute
 from kvnode.client.results import CountResult
+from kvnode.loadgen import api
 
 CONSTRUCTED = {"AsyncClient", "Client", "Credentials", "Files", "RangeGuard", "Store", "Target"}
 """The classes whose constructors are public. Programs get the other objects from calls."""
@@ -31,6 +32,7 @@ INTERNAL = {
     "ConflictError": "details",
     "Credentials": "checked context curve_keys encrypts imply_tls require_effect unused",
     "Files": "paths shape",
+    "LoadTest": "assessment",
     "RequestError": "of_grpc",
     "Result": "decode",
     "Target": "curve_keys endpoints log_in tls",
@@ -186,7 +188,10 @@ def exported() -> dict[str, Any]:
         f"{package.__name__}.{name}": getattr(package, name)
         for package in map(import_module, ("kvnode", "kvnode.pipeline"))
         for name in package.__all__
-    } | {f"{locust_user.__name__}.WorkloadUser": locust_user.WorkloadUser}
+    } | {
+        f"{value.__module__}.{value.__name__}": value
+        for value in (api.measure, api.compare, locust_user.WorkloadUser)
+    }
 
 
 @cache

@@ -48,8 +48,8 @@ and the load generator. For examples, see [the guides](../../guides/index.md).
 A blocking class and its asyncio counterpart, such as `Client` and `AsyncClient`, have mostly the
 same methods. Those are described once, under the blocking class.
 
-The load generator's Python interface is a user class for Locust. To run it without Locust, use
-[`kvnode bench`](../commands/bench.md)."""
+The load generator has two functions that do what [`kvnode bench`](../commands/bench.md) does, and a
+user class for Locust."""
 SIGNATURE_COLUMNS = 80
 PARSER = MarkdownIt("commonmark")
 DEFINITION = re.compile(r"^([a-z_]\w*(?:, \w+)*): ", re.MULTILINE)

@@ -1,13 +1,15 @@
 """The `bench` commands, which generate load and compare clusters.
 
-Exit status: 0 done; 1 an objective was missed, a response was wrong, most requests failed, or the
-run failed; 5 interrupted; 128 wrong flags or a bad workload.
+Exit status: 0 done; 1 an absolute objective was missed, a response was wrong, most requests failed,
+or the run failed; 5 interrupted; 11 regressed; 12 inconclusive; 128 wrong flags, a bad workload, or
+runs that can't be compared.
 
 Shell completion imports this module, so the functions import kvnode.loadgen only when they run.
 """
 
 from __future__ import annotations
 
+import os
 import re
 import signal
 import sys
@@ -19,7 +21,14 @@ from typing import TYPE_CHECKING, Any
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.safe_paths import open_file
 from kvnode.cli import global_flags
-from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault
+from kvnode.cli.fault import (
+    EXIT_ARGS,
+    EXIT_ERROR,
+    EXIT_INCONCLUSIVE,
+    EXIT_IO,
+    EXIT_REGRESSED,
+    Fault,
+)
 from kvnode.cli.flags import (
     Args,
     Flag,
@@ -36,12 +45,13 @@ from kvnode.cli.global_flags import client_command
 from kvnode.cli.output.stdio import report, write_line
 
 if TYPE_CHECKING:
+    from kvnode.loadgen.api import LoadTest
     from kvnode.loadgen.prefix_sandbox import PrefixSandbox
     from kvnode.loadgen.results import Run
     from kvnode.loadgen.target import Target
 
-ROUNDS_TO_COMPARE = 3
 SWEEP_FIRST_RATE = 1000
+_STATUSES = {"failed": EXIT_ERROR, "regressed": EXIT_REGRESSED, "inconclusive": EXIT_INCONCLUSIVE}
 _FORMAT_EXTENSION = re.compile(
     r"\.(json|html?|[ct]sv|xlsx?|ods|parquet|ya?ml|toml|xml|txt|md|pdf|png|svg|hlog|gz|zst|zip)"
 )
@@ -91,7 +101,11 @@ _FIELDS = {
 """The flags that set a field of the workload."""
 
 _OUTPUT = (
-    Flag("slo", "Objectives that set the exit status: 'p99<10ms,errors<0.1%'", repeats=True),
+    Flag(
+        "slo",
+        "Objectives that set the exit status: 'p99<10ms,errors<0.1%', or 'p99<=+10%' of a baseline",
+        repeats=True,
+    ),
     Flag("save", "Save the run as JSON", metavar="FILE"),
     Flag("report", "Write a report with charts as one HTML file", metavar="FILE"),
 )
@@ -104,7 +118,7 @@ _LOAD = (
     ),
     number(
         "rounds",
-        f"Measurements of each target  [1; {ROUNDS_TO_COMPARE} in a comparison]",
+        "Measurements of each target  [1; 3 in a comparison]",
         default=None,
         least=1,
     ),
@@ -139,6 +153,10 @@ def run_command(args: Args) -> int:
     kvnode bench ycsb-a --target old=http://a:2379 --target new=http://b:2379 \\
         --report ab.html
 
+    # Fail if the median latency of `new` is over 10% higher than that of `old`
+    kvnode bench range --target old=http://a:2379 --target new=http://b:2379 \\
+        --clients 1 --duration 0.1s --warm-up 0.02s --rounds 24 --slo 'p50<=+10%'
+
     # Chart throughput and latency by concurrency
     kvnode bench put --clients 1,10,100,1000 --report clients.html
 
@@ -146,21 +164,25 @@ def run_command(args: Args) -> int:
     kubernetes. Flags override its settings. With a list in --clients, it runs with each number on
     each target. The run writes only under a prefix of its own, removes it afterwards, and stops
     before it and other runs together reach 80% of the quota.
+
+    The first target is the baseline of the others. The exit status is 1 if the run has failed, 11
+    if a target has regressed, and 12 if that is inconclusive. -w markdown prints a comment for a
+    pull request.
     """
-    from kvnode.loadgen.objectives import parse_objectives
+    from kvnode.loadgen.judging.objectives import parse_objectives
     from kvnode.loadgen.results import Case
-    from kvnode.loadgen.runner import overview, run_rounds
+    from kvnode.loadgen.runner import default_rounds, overview, run_rounds
     from kvnode.loadgen.workload import read_workload
 
     targets = _targets(args)
-    rounds = args.rounds or (ROUNDS_TO_COMPARE if len(targets) > 1 else 1)
+    rounds = args.rounds or default_rounds(len(targets))
     levels = _overrides_by_level(args)
     with _checking_arguments(args):
         workloads = [
             read_workload(source, **changes) for source in args.positional for changes in levels
         ]
         workloads = workloads or overview(len(targets), rounds, levels)
-        parse_objectives(args.slo, workloads, args.compact)
+        parse_objectives(args.slo, workloads, args.compact, has_baseline=len(targets) > 1)
 
     def measure(sandboxes: Sequence[PrefixSandbox], run: Run) -> None:
         run.cases = [Case(workload) for workload in workloads]
@@ -184,7 +206,7 @@ def sweep(args: Args) -> int:
     starts at --kubernetes-nodes or --rate.
     """
     from kvnode.loadgen import runner
-    from kvnode.loadgen.objectives import parse_objectives
+    from kvnode.loadgen.judging.objectives import parse_objectives
     from kvnode.loadgen.workload import Workload, read_workload
 
     example = "kvnode bench sweep put --slo 'p99<10ms'"
@@ -201,19 +223,23 @@ def sweep(args: Args) -> int:
         varied_field = "nodes" if given.nodes else "rate"
         return read_workload(source, **changes | {varied_field: load})
 
+    targets = _targets(args)
     with _checking_arguments(args):
         given = read_workload(source, **changes)
         first = given.nodes or int(given.rate) or SWEEP_FIRST_RATE
-        objectives = parse_objectives(args.slo, [workload_at(first)], args.compact)
-    if not objectives:
-        raise Fault("a sweep needs --slo", EXIT_ARGS, example)
+        objectives = parse_objectives(
+            args.slo, [workload_at(first)], args.compact, len(targets) > 1
+        )
+    absolute = [objective for objective in objectives if not objective.is_relative]
+    if not absolute:
+        raise Fault("a sweep needs --slo with an absolute bound", EXIT_ARGS, example)
 
     def measure(sandboxes: Sequence[PrefixSandbox], run: Run) -> None:
         load_max = args.max or runner.SWEEP_LOAD_MAX
         rounds = args.rounds or 1
-        runner.sweep(sandboxes, workload_at, objectives, run, first, load_max, rounds)
+        runner.sweep(sandboxes, workload_at, absolute, run, first, load_max, rounds)
 
-    return _measure(args, _targets(args), measure)
+    return _measure(args, targets, measure)
 
 
 @client_command("FILE...", *_OUTPUT)
@@ -222,20 +248,21 @@ def compare(args: Args) -> int:
 
     # Compare two runs that `kvnode bench --save FILE` has saved
     kvnode bench compare before.json after.json --report change.html
-    """
-    from kvnode.loadgen.objectives import parse_objectives
-    from kvnode.loadgen.results import merge_runs, read_run
 
-    paths = [Path(name) for name in args.positional]
-    if not paths:
+    # Fail if the p99 has risen by over 10%, or the throughput is below 95%
+    kvnode bench compare before.json after.json --slo 'p99<=+10%,rate>=95%'
+
+    A target is compared with its namesake in the first run, if their workloads are equal. Two runs
+    of one target each are compared whatever their names. Errors that the first run did not have
+    are a regression.
+    """
+    from kvnode.loadgen import api
+
+    if not args.positional:
         raise Fault("no runs to compare", EXIT_ARGS, "`kvnode bench --save FILE` saves one")
-    unique = len({path.stem for path in paths}) == len(paths)
     with _checking_arguments(args):
-        runs = {path.stem if unique else str(path): read_run(path) for path in paths}
-        run = merge_runs(runs) if len(runs) > 1 else runs.popitem()[1]
-        run.objectives = args.slo or run.objectives
-        parse_objectives(run.objectives, [case.workload for case in run.cases])
-    return _present(args, run)
+        result = api.compare(*args.positional, slo=args.slo)
+    return _present(args, result)
 
 
 @command("WORKLOAD")
@@ -258,16 +285,45 @@ bench = {"": run_command, "sweep": sweep, "compare": compare, "show": show}
 @contextmanager
 def _checking_arguments(args: Args) -> Iterator[None]:
     """Checks the output flags, and treats a ConfigError as a wrong argument."""
-    if global_flags.setting(args, "write_out", "simple") not in ("simple", "table", "json"):
-        raise Fault("kvnode bench writes only a table or json", EXIT_ARGS)
-    if args.save:
-        _check_output_file("--save", Path(args.save), ".json")
-    if args.report:
-        _check_output_file("--report", Path(args.report), ".html", ".htm")
+    if global_flags.setting(args, "write_out", "simple") not in (
+        "simple",
+        "table",
+        "json",
+        "markdown",
+    ):
+        raise Fault("kvnode bench writes only a table, json or markdown", EXIT_ARGS)
+    _check_output_files(args)
     try:
         yield
     except ConfigError as error:
         raise Fault(str(error), EXIT_ARGS) from None
+
+
+def _check_output_files(args: Args) -> None:
+    """Refuses an output that would overwrite another one, or an input."""
+    from kvnode.loadgen.workload import BUILT_IN
+
+    used = {
+        _identity(name): f"the input {name}" for name in args.positional if name not in BUILT_IN
+    }
+    for flag, name in ("--save", args.save), ("--report", args.report):
+        if name:
+            if other := used.get(_identity(name)):
+                raise Fault(f"{flag} {name} would overwrite {other}: name another file", EXIT_ARGS)
+            used[_identity(name)] = f"{flag} {name}"
+    if args.save:
+        _check_output_file("--save", Path(args.save), ".json")
+    if args.report:
+        _check_output_file("--report", Path(args.report), ".html", ".htm")
+
+
+def _identity(name: str) -> object:
+    """Returns what all names of a file share, whether or not it exists yet."""
+    try:
+        status = os.stat(name)
+    except OSError:
+        return os.path.realpath(name)
+    return status.st_dev, status.st_ino
 
 
 def _check_output_file(flag: str, path: Path, *extensions: str) -> None:
@@ -278,7 +334,7 @@ def _check_output_file(flag: str, path: Path, *extensions: str) -> None:
         raise Fault(
             f"{flag} can't write {extension}: name the file {path.with_suffix(extensions[0])}",
             EXIT_ARGS,
-            "--save writes JSON, and --report writes HTML",
+            "--save writes JSON, --report writes HTML, and -w markdown prints Markdown",
         )
 
 
@@ -339,19 +395,20 @@ def _measure(
     args: Args, targets: Sequence[Target], measure: Callable[[Sequence[PrefixSandbox], Run], None]
 ) -> int:
     """Runs `measure`, cleans up, and presents what was measured, also after an error."""
+    from kvnode.loadgen.api import LoadTest
     from kvnode.loadgen.output.terminal import LiveView
     from kvnode.loadgen.prefix_sandbox import PARENT_PREFIX, PrefixSandbox
     from kvnode.loadgen.results import Run
+    from kvnode.loadgen.runner import recording
 
     run = Run(targets={}, cases=[], objectives=args.slo, verified=args.verify)
     status = EXIT_ERROR
     view = LiveView()
-    parent = (args.prefix or PARENT_PREFIX).removesuffix("/") + "/"
     sandboxes = [
         PrefixSandbox(
             target,
             view,
-            parent=parent,
+            parent=args.prefix or PARENT_PREFIX,
             verify=args.verify,
             compact=args.compact,
             keep=args.keep_keys,
@@ -360,20 +417,14 @@ def _measure(
         for target in targets
     ]
     try:
-        with ExitStack() as handlers, view, ExitStack() as stack:
-            for sandbox in sandboxes:
-                stack.enter_context(sandbox)
-            run.targets = {sandbox.target.name: sandbox.about for sandbox in sandboxes}
+        with ExitStack() as handlers, view, recording(sandboxes, run):
             # From here on a signal only ends the load, so that it can't interrupt the clean-up.
             _handle_stop_signals(view.stop, handlers)
             measure(sandboxes, run)
             view.say("finishing" if args.keep_keys else "removing the keys")
     finally:
-        for case in run.cases:
-            case.workload = sandboxes[0].with_actual_key_sizes(case.workload)
-        run.leftovers = [sandbox.leftover for sandbox in sandboxes if sandbox.leftover]
         if run.capacities or any(case.measurements for case in run.cases):
-            status = _present(args, run)
+            status = _present(args, LoadTest(run))
         else:
             for text in run.leftovers:
                 report(text)
@@ -392,25 +443,24 @@ def _handle_stop_signals(stop: Callable[[], None], handlers: ExitStack) -> None:
         handlers.callback(signal.signal, kind, before)
 
 
-def _present(args: Args, run: Run) -> int:
-    from kvnode.loadgen.output.summary import failures
+def _present(args: Args, result: LoadTest) -> int:
     from kvnode.loadgen.output.terminal import print_run
 
     try:
         if args.save:
-            with open(args.save, "wb", opener=open_file) as file:
-                file.write(run.encode())
+            result.save(args.save)
         if args.report:
-            from kvnode.loadgen.output.report import render
-
             with open(args.report, "wb", opener=open_file) as file:
-                file.write(render(run).encode())
+                file.write(result.html().encode())
     finally:
-        if global_flags.setting(args, "write_out") == "json":
-            write_line(run.encode())
+        write_out = global_flags.setting(args, "write_out")
+        if write_out == "json":
+            write_line(result.json())
+        elif write_out == "markdown":
+            write_line(result.markdown())
         else:
-            print_run(run)
-    failed = failures(run)
-    for text in failed:
-        report(f"Failed: {text}")
-    return EXIT_ERROR if failed else 0
+            print_run(result.assessment)
+    for check in result.checks:
+        if check.verdict in _STATUSES:
+            report(f"{check.verdict.capitalize()}: {check}")
+    return _STATUSES.get(result.verdict or "", 0)

@@ -1,1 +1,1 @@
-"""Shows the results of a run, in the terminal or as an HTML page."""
+"""Shows the results of a run, in the terminal, as an HTML page or as Markdown."""

@@ -22,9 +22,12 @@ import yaml
 from plotly.colors import qualitative
 from plotly.offline import get_plotlyjs
 
+from kvnode.loadgen.judging.verdicts import assess
 from kvnode.loadgen.output import summary
-from kvnode.loadgen.results import ALL, Case, Point, Run, over_rounds
+from kvnode.loadgen.results import ALL, Case, Point, Run, figure, over_rounds
 
+ROUNDS_MARKED_MAX = 10
+"""The labels of more rounds would overlap."""
 _LATENCY_AXIS = {"title": "ms", "rangemode": "tozero", "tickformat": ",~r"}
 _RATE_AXIS = {"title": "requests/s", "rangemode": "tozero", "tickformat": ",~r"}
 _PERCENTILE_AXIS = {
@@ -36,13 +39,14 @@ _PERCENTILE_AXIS = {
 
 def render(run: Run) -> str:
     """Returns the page. Of a sweep's steps, only the highest that passed get their own charts."""
+    assessment = assess(run)
     colours = _colours(run)
     best = {capacity.load for capacity in run.capacities.values()}
     cases = [
         case for case in run.cases if case.measurements and (not case.load or case.load in best)
     ]
     sections = [
-        (summary.title(run, case), [_by_percentile(case, colours), *_over_time(case, colours)])
+        (run.title(case), [_by_percentile(case, colours), *_over_time(case, colours)])
         for case in cases
     ]
     main_sections = [
@@ -61,11 +65,12 @@ def render(run: Run) -> str:
         plotly=get_plotlyjs(),
         main_sections=main_sections or sections,
         other_sections=sections if main_sections else [],
-        headlines=summary.headlines(run),
+        headlines=summary.headlines(assessment),
         settings=summary.shared_settings(run),
-        tables=summary.tables(run),
+        tables=summary.tables(assessment),
         notes=summary.notes(run),
-        failures=summary.failures(run),
+        assessment=assessment,
+        verdict=summary.maybe_verdict(assessment),
         conclusions=summary.conclusions(run),
         workloads=[
             yaml.safe_dump(
@@ -170,7 +175,8 @@ def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
                 legend_has_errors = True
             for at, seconds in measurement.gaps:
                 _shade_gap(rates, start + at, seconds, colours[target])
-    for number in range(1, max(map(len, case.measurements.values()))):
+    rounds = max(map(len, case.measurements.values()))
+    for number in range(1, rounds if rounds <= ROUNDS_MARKED_MAX else 0):
         for chart in (rates, tails):
             chart.add_vline(
                 number * length,
@@ -291,7 +297,7 @@ def _by_workload(cases: Sequence[Case], colours: Mapping[str, str]) -> list[go.F
                 y=values,
                 name=escape(target),
                 marker_color=colour,
-                text=[summary.figure(value) for value in values],
+                text=[figure(value) for value in values],
                 textposition="outside",
                 cliponaxis=False,
             )

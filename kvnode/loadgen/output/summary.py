@@ -1,4 +1,4 @@
-"""The tables and sentences that describe a run, for the terminal and for the report.
+"""The tables and sentences that describe a run, for the terminal, the report and Markdown.
 
 A *run* of `kvnode bench` has a *case* for each workload. A case is measured in one or more *rounds*
 on each *target*, which is a cluster. A *sweep* searches for the highest load that meets the
@@ -18,16 +18,28 @@ import numpy as np
 
 from kvnode._core.loadgen.tally import NOT_SENT
 from kvnode.client.reads.metrics_page import percentile
-from kvnode.loadgen.objectives import Objective, misses, parse_objectives
-from kvnode.loadgen.results import ALL, Case, Figures, Measurement, Run, ServerFigures, over_rounds
+from kvnode.loadgen.judging.objectives import Objective, parse_objectives, percentile_of
+from kvnode.loadgen.judging.pairs import Pair
+from kvnode.loadgen.judging.verdicts import Assessment, Ratio, Verdict, describe_ratio
+from kvnode.loadgen.results import (
+    ALL,
+    Case,
+    Figures,
+    Measurement,
+    Run,
+    ServerFigures,
+    describe_clients,
+    figure,
+    over_rounds,
+)
 from kvnode.loadgen.workload import PROGRESS, WATCH
 
 PERCENTILES_SHOWN = (50, 99, 99.9, 100)
 PRODUCT_COLOURS = {"etcd": "#1f77b4", "kvnode": "#ff7f0e"}
 GAPS_SHOWN = 3
 UNSENT_PART_MAX = 0.01
-ROUNDS_MIN = 6
-"""One of two equal targets wins all of 3 rounds in 25% of the runs, of 5 in 6%, and of 6 in 3%."""
+SAME_RATE_PART = 0.05
+"""Under a set rate, throughputs that differ by less than this are both that rate."""
 CHECKS = {
     "writes": ("writes", "order and effect"),
     "reads": ("reads", "contents, and freshness unless serializable"),
@@ -56,13 +68,6 @@ class Statement(NamedTuple):
     is_warning: bool
 
 
-def figure(value: float) -> str:
-    """Formats a number with at least three significant digits."""
-    if not isfinite(value):
-        return "-"
-    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
-
-
 def spread(values: Sequence[float], unit: str = "") -> str:
     """Formats the median, and the range if there are several values."""
     if not values:
@@ -71,26 +76,10 @@ def spread(values: Sequence[float], unit: str = "") -> str:
     return f"{text} [{figure(min(values))}-{figure(max(values))}]" if len(values) > 1 else text
 
 
-def ratios(values: Iterable[float], baseline: Iterable[float], paired: bool = True) -> list[float]:
-    """Divides round by round. If the rounds are not paired, it divides each by each."""
-    pairs = zip(values, baseline, strict=False) if paired else itertools.product(values, baseline)
+def ratios(values: Iterable[float], baseline: Iterable[float]) -> list[float]:
+    """Divides round by round."""
+    pairs = zip(values, baseline, strict=False)
     return [value / base for value, base in pairs if base > 0 and isfinite(value)]
-
-
-def describe_clients(count: int) -> str:
-    """Names a concurrency level."""
-    return "1 client" if count == 1 else f"{count:,} clients"
-
-
-def title(run: Run, case: Case) -> str:
-    """Names a case."""
-    text = case.workload.name
-    if case.workload.nodes:
-        text += f", {case.workload.nodes:,} nodes"
-    elif case.load:
-        text += f" at {case.load:,}/s"
-    level = run.level(case)
-    return f"{text}, {describe_clients(level)}" if level else text
 
 
 def _objectives(run: Run) -> list[Objective]:
@@ -99,7 +88,7 @@ def _objectives(run: Run) -> list[Objective]:
 
 def _latency_columns(run: Run) -> dict[str, float]:
     """Returns the usual percentiles and those that the objectives name, by their headings."""
-    named = (objective.percentile for objective in _objectives(run))
+    named = (percentile_of(objective.measure) for objective in _objectives(run))
     shown = sorted(value for value in (*PERCENTILES_SHOWN, *named) if value is not None)
     return {"max" if value == 100 else f"p{value:.10g}": value for value in shown}
 
@@ -113,25 +102,25 @@ def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
             dict.fromkeys(name for measurement in first_rounds for name in measurement.operations)
         )
         if case.load:
-            yield case, ALL, title(run, case)
+            yield case, ALL, run.title(case)
             for name in names:
                 if name in judged:
-                    yield case, name, f"{title(run, case)}: {name}"
+                    yield case, name, f"{run.title(case)}: {name}"
             continue
         if len(set(names) - {ALL, WATCH, PROGRESS}) == 1:
             names.remove(ALL)
         for name in names:
             label = "events" if name == WATCH else name
             if len(run.cases) > 1:
-                label = f"{title(run, case)}: {label}" if len(names) > 1 else title(run, case)
+                label = f"{run.title(case)}: {label}" if len(names) > 1 else run.title(case)
             yield case, name, label
 
 
-def tables(run: Run) -> list[TextTable]:
+def tables(assessment: Assessment) -> list[TextTable]:
     """Returns the figures, the ratios, the errors, the servers' figures and varying settings."""
+    run = assessment.run
     figures = []
     key_rates = []
-    compared = []
     errors = []
     latency_columns = _latency_columns(run)
     shows_clients = not _shared_clients(run)
@@ -151,33 +140,48 @@ def tables(run: Run) -> list[TextTable]:
                 key_rates.append([label, target, figure(total.key_rate)])
             if name != ALL or case.load:
                 errors += [[label, target, text, f"{n:,}"] for text, n in total.errors.items()]
-            first = next(iter(present))
-            if target != first and not case.load:
-                columns = zip(
-                    _measures(measurements, name), _measures(present[first], name), strict=True
-                )
-                cells = [spread(ratios(*pair, case.paired), "×") for pair in columns]
-                compared.append([label, f"{target} / {first}", *cells])
     if len(run.targets) == 1:
         for row in figures + key_rates + errors:
             row[1] = ""  # the column "target", which is then left out
-    ratios_title = "Ratios"
-    if not all(map(_has_single_round, run.cases)):
-        ratios_title += ": the median and the range over the rounds"
     all_tables = [
         TextTable(
             "Throughput per second, and latency in ms",
-            ["", "target", "clients", "throughput", *latency_columns, "errors"],
+            ["", "target", "clients", "samples", "throughput", *latency_columns, "errors"],
             figures,
             labels=2,
         ),
         TextTable("Requests with several keys", ["", "target", "keys/s"], key_rates, labels=2),
-        TextTable(ratios_title, ["", "targets", "throughput", "p99"], compared, labels=2),
+        _ratios_table(assessment),
         TextTable("Errors", ["", "target", "kind", "count"], errors, labels=3),
         _servers_table(run),
         _settings_table(run),
     ]
     return [_without_empty_columns(table) for table in all_tables if table.rows]
+
+
+def _ratios_table(assessment: Assessment) -> TextTable:
+    measures = assessment.compared_measures
+    rows = [
+        [label, f"{pair.target} / {pair.baseline}"]
+        + [_ratio_cell(assessment.ratio(pair, name, measure)) for measure in measures]
+        for case, name, label in _operations(assessment.run)
+        for pair in assessment.pairs
+        if pair.case is case
+    ]
+    head = ["", "targets", *map(_name_measure, measures)]
+    return TextTable(f"Ratios, with {_describe_confidence(assessment)}", head, rows, labels=2)
+
+
+def _ratio_cell(ratio: Ratio) -> str:
+    return "too few samples" if ratio.value is None else describe_ratio(ratio.value, ratio.interval)
+
+
+def _name_measure(measure: str) -> str:
+    return "throughput" if measure == "rate" else measure
+
+
+def _describe_confidence(assessment: Assessment) -> str:
+    return f"{100 * assessment.confidence:.4g}% confidence intervals"
 
 
 def _clients_cell(run: Run, case: Case, target: str, name: str) -> str:
@@ -249,7 +253,7 @@ def _settings_table(run: Run) -> TextTable:
         }
         if len(set(cells.values())) == 1:
             cells = {"": cells.popitem()[1]}
-        rows += [[title(run, case), target, *own] for target, own in cells.items()]
+        rows += [[run.title(case), target, *own] for target, own in cells.items()]
     return TextTable("Settings that differ", ["", "target", *names], rows, labels=2)
 
 
@@ -263,7 +267,7 @@ def _servers_table(run: Run) -> TextTable:
     rows = []
     for case in run.cases:
         for target, measurements in case.measurements.items():
-            place = [title(run, case), target if len(run.targets) > 1 else ""]
+            place = [run.title(case), target if len(run.targets) > 1 else ""]
             members = {name for measurement in measurements for name in measurement.servers}
             for member in sorted(members):
                 rounds = [
@@ -290,16 +294,7 @@ def _server_cells(rounds: Sequence[ServerFigures]) -> list[str]:
 
 def _figure_cells(total: Figures, percentiles: Iterable[float]) -> list[str]:
     latencies = [figure(seconds * 1000) for seconds in total.latencies([*percentiles])]
-    return [figure(total.rate), *latencies, f"{total.failed:,}"]
-
-
-def _has_single_round(case: Case) -> bool:
-    return any(len(measurements) == 1 for measurements in case.measurements.values())
-
-
-def _measures(measurements: Sequence[Measurement], name: str) -> tuple[list[float], list[float]]:
-    rounds = [measurement.operations[name] for measurement in measurements]
-    return [figures.rate for figures in rounds], [figures.latency(99) for figures in rounds]
+    return [f"{total.samples:,}", figure(total.rate), *latencies, f"{total.failed:,}"]
 
 
 def _without_empty_columns(table: TextTable) -> TextTable:
@@ -313,15 +308,15 @@ def notes(run: Run) -> list[str]:
     places: dict[str, dict[str, None]] = {}
     for case in run.cases:
         for target, measurements in case.measurements.items():
-            place = f"{title(run, case)} on {target}" if len(run.targets) > 1 else title(run, case)
+            place = f"{run.title(case)} on {target}" if len(run.targets) > 1 else run.title(case)
             for text in _notes_of(measurements):
                 places.setdefault(text, {})[place] = None
-        if len(case.measurements) > 1 and not case.load and _has_single_round(case):
+        if len(case.measurements) > 1 and not case.paired:
             text = (
-                "A single round shows no spread, so a difference may be chance. "
-                f"Measure with --rounds {ROUNDS_MIN} or more."
+                "These runs were measured at different times. A lasting change of the machine "
+                "between them looks like a change of the store."
             )
-            places.setdefault(text, {})[title(run, case)] = None
+            places.setdefault(text, {})[case.workload.name] = None
     return [f"{text} ({'; '.join(where)})" for text, where in places.items()] + _many_unsent(run)
 
 
@@ -336,7 +331,7 @@ def _many_unsent(run: Run) -> list[str]:
             if unsent > UNSENT_PART_MAX * planned and not case.load:
                 sentences.append(
                     f"{unsent:,} of {planned:,} requests were never sent, so this is not "
-                    f"the planned load. ({title(run, case)} on {target})"
+                    f"the planned load. ({run.title(case)} on {target})"
                 )
     return sentences
 
@@ -357,67 +352,28 @@ def _notes_of(measurements: Sequence[Measurement]) -> Iterator[str]:
         yield f"{conflicts:,} compare-and-swaps found their key changed, and were sent again."
 
 
-def failures(run: Run) -> list[str]:
-    """Returns the reasons why the run counts as failed. Errors: ConfigError for bad objectives."""
-    objectives = _objectives(run)
-    sentences = [
-        f"{target} did not meet the objectives at any load. {capacity.limit}"
-        for target, capacity in run.capacities.items()
-        if not capacity.load
-    ]
-    for case in run.cases:
-        for target, measurements in case.measurements.items():
-            place = f"{title(run, case)} on {target}"
-            if any(measurement.is_wrong for measurement in measurements):
-                sentences.append(f"{place} got wrong responses.")
-            sentences += [
-                f"{place}, after the load: {text}."
-                for text in dict.fromkeys(
-                    text for measurement in measurements for text in measurement.findings
-                )
-            ]
-            if case.load:
-                continue
-            if not any(measurement.operations[ALL].count for measurement in measurements):
-                sentences.append(f"{place} had no successful request.")
-            elif missed := misses(objectives, measurements):
-                sentences.append(f"{place} missed {', '.join(missed)}.")
-            elif objectives and any(measurement.reached_quota for measurement in measurements):
-                sentences.append(
-                    f"{place} stopped at the quota, too early to judge the objectives. "
-                    "Compact the store, or write less."
-                )
-            elif problem := _mostly_failed(measurements, objectives):
-                sentences.append(f"{place} {problem}.")
-    return sentences
+def maybe_verdict(assessment: Assessment) -> Statement | None:
+    """Returns the verdict in words. The checks give its reasons."""
+    run, verdict = assessment.run, assessment.verdict
+    if verdict != Verdict.PASSED:
+        return Statement(f"Verdict: {verdict}.", is_warning=True) if verdict else None
+    text = f"Verdict: {verdict}."
+    if run.capacities:  # `conclusions` has the load, and what limited it
+        return Statement(text, any(statement.is_warning for statement in conclusions(run)))
+    text += f" The objectives were met: {run.objectives}."
+    return _with_limits(text, _measurements_of(run.cases), bool(_many_unsent(run)))
 
 
-def _mostly_failed(measurements: Sequence[Measurement], objectives: Sequence[Objective]) -> str:
-    """Describes a round that mostly failed. An error-rate objective overrides this rule."""
-    bounded = {objective.operation for objective in objectives if objective.measure == "errors"}
-    for measurement in measurements:
-        for name, figures in measurement.operations.items():
-            if figures.failed > figures.count and not bounded & {name, ALL}:
-                return (
-                    f"had {figures.failed:,} errors and only {figures.count:,} "
-                    f"successes of `{name}`"
-                )
-        # Without a rate, no requests are sent while the store is unavailable, so few of them fail.
-        total = measurement.operations[ALL]
-        away = sum(max(min(length, total.seconds - start), 0) for start, length in measurement.gaps)
-        if total.failed and away > total.seconds / 2 and not bounded:
-            return f"had no success in {away:.1f} of its {total.seconds:.1f} s"
-    return ""
-
-
-def headlines(run: Run) -> list[Statement]:
+def headlines(assessment: Assessment) -> list[Statement]:
     """Returns the main figures of each workload. Those of a sweep are in `conclusions`."""
+    run = assessment.run
     statements = []
     for cases in run.series():
         if cases[0].load:
             continue
         targets = [name for name in run.targets if any(name in case.measurements for case in cases)]
-        lines = [_describe_ratios(run, cases, target, targets[0]) for target in targets[1:]]
+        pairs = [pair for case in cases for pair in assessment.pairs if pair.case is case]
+        lines = [_describe_ratios(assessment, pair) for pair in pairs]
         lines.append(" ".join(_describe_peak(run, cases, target) for target in targets))
         text = f"{cases[0].workload.name}: " + "\n".join(filter(None, lines))
         measurements = _measurements_of(cases)
@@ -443,35 +399,36 @@ def _describe_peak(run: Run, cases: Sequence[Case], target: str) -> str:
     return f"{name} {served}, at a p99 of {figure(total.latency(99) * 1000)} ms."
 
 
-def _describe_ratios(run: Run, cases: Sequence[Case], target: str, baseline: str) -> str:
-    """Compares the throughput of two targets, and says where the difference may be noise."""
-    parts: list[str] = []
-    undecided = []  # the concurrency levels whose range includes 1
-    round_counts = []
-    for case in cases:
-        rates, _ = _measures(case.measurements.get(target, []), ALL)
-        base_rates, _ = _measures(case.measurements.get(baseline, []), ALL)
-        if values := ratios(rates, base_rates, case.paired):
-            level = run.level(case)
-            where = f" with {describe_clients(level)}" if level else ""
-            what = "" if parts else f" the throughput of {baseline}"
-            parts.append(f"{spread(values, '×')}{what}{where}")
-            round_counts.append(min(len(rates), len(base_rates)))
-            if min(values) <= 1 <= max(values):
-                undecided.append(where)
-    if not parts:
+def _describe_ratios(assessment: Assessment, pair: Pair) -> str:
+    """Compares two targets. If both kept up with a set rate, only their latency can differ."""
+    rate, *latencies = (assessment.ratio(pair, ALL, name) for name in ("rate", "p50", "p99"))
+    workload = pair.case.workload_of(pair.target)
+    is_paced = workload.rate or all(kind.own_rate for kind in workload.operations.values())
+    kept_up = is_paced and abs((rate.value or 0) - 1) < SAME_RATE_PART
+    shown = [
+        ratio for ratio in (latencies if kept_up else [rate, *latencies]) if ratio.value is not None
+    ]
+    if not shown:
         return ""
-    basis = " (the median and the range over the rounds)" if max(round_counts) > 1 else ""
-    text = f"{target} had {', '.join(parts)}{basis}."
-    if undecided:
-        text += f" The range includes 1, so no difference was shown{' or'.join(undecided)}."
-    if min(round_counts) < ROUNDS_MIN:
-        text += f" With fewer than {ROUNDS_MIN} rounds, equal targets can differ by chance."
-    return text
+    parts = [f"{_ratio_cell(ratio)} the {_name_measure(ratio.measure)}" for ratio in shown]
+    level = assessment.run.level(pair.case)
+    text = f"{pair.target} had {' and '.join(parts)} of {pair.baseline}"
+    text += f" with {describe_clients(level)}" if level else ""
+    text += ", at the same rate." if kept_up else "."
+    if not any(ratio.interval for ratio in shown):
+        return f"{text} A single round does not show the noise, so this may be chance."
+    unsure = [
+        f"the {_name_measure(ratio.measure)}"
+        for ratio in shown
+        if ratio.interval and ratio.interval[0] <= 1 <= ratio.interval[1]
+    ]
+    return (
+        f"{text} Noise could explain the difference in {' and '.join(unsure)}." if unsure else text
+    )
 
 
 def conclusions(run: Run) -> list[Statement]:
-    """Returns what a sweep, the objectives and verification have shown."""
+    """Returns what a sweep and verification have shown."""
     statements = []
     for target, capacity in run.capacities.items():
         if capacity.load:
@@ -486,13 +443,9 @@ def conclusions(run: Run) -> list[Statement]:
     measurements = _measurements_of(run.cases)
     if not measurements:
         return statements
-    has_unsent = bool(_many_unsent(run))
-    if run.objectives and not failures(run) and not any(case.load for case in run.cases):
-        text = f"The objectives were met: {run.objectives}."
-        statements.append(_with_limits(text, measurements, has_unsent))
     has_fault = any(measurement.is_wrong or measurement.findings for measurement in measurements)
-    if run.verified and not has_fault:  # a fault is among the `failures`
-        statements.append(Statement(_describe_checks(measurements), has_unsent))
+    if run.verified and not has_fault:  # a fault has a check
+        statements.append(Statement(_describe_checks(measurements), bool(_many_unsent(run))))
     return statements
 
 

@@ -17,11 +17,11 @@ from rich.progress_bar import ProgressBar
 from rich.table import Column, Table
 from rich.text import Text
 
+from kvnode.loadgen.judging.verdicts import Assessment, Verdict
 from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.output import summary
-from kvnode.loadgen.output.summary import figure
 from kvnode.loadgen.recorder import Errors, Recorder
-from kvnode.loadgen.results import Run
+from kvnode.loadgen.results import ALL, Case, describe_clients, figure, over_rounds
 from kvnode.loadgen.workload import Workload
 
 REFRESH_SECONDS = 0.45
@@ -68,7 +68,7 @@ class LiveView(Observer):
         elif workload.rate:
             self._title += f" at {figure(workload.rate)}/s"
         if not preloading:
-            self._title += f", {summary.describe_clients(workload.clients)}"
+            self._title += f", {describe_clients(workload.clients)}"
         self.say(self._title)
 
     def on_leases(self, target: str, action: str, done: int, total: int) -> None:
@@ -100,6 +100,14 @@ class LiveView(Observer):
             ),
         )
 
+    def on_step(self, target: str, case: Case, outcome: str) -> None:
+        text = f"{target} at {case.load:,}{' nodes' if case.workload.nodes else '/s'}: {outcome}."
+        if target in case.measurements:
+            total = over_rounds(case.measurements[target], ALL)
+            p99 = figure(total.latency(99) * 1000)
+            text += f" It served {figure(total.rate)} requests/s, at a p99 of {p99} ms."
+        self._console.print(text, soft_wrap=True)
+
     def _chart_width(self) -> int:
         return max(min(CHART_WIDTH, self._console.width - LABEL_WIDTH), 1)
 
@@ -117,26 +125,34 @@ def _chart(values: Sequence[float], width: int, unit: str, colour: str) -> Text:
     return Text.assemble((bars.ljust(width), colour), f" {figure(values[-1])} {unit}")
 
 
-def print_run(run: Run) -> None:
-    """Prints the tables, the notes and the conclusions."""
+def print_run(assessment: Assessment) -> None:
+    """Prints the tables, the notes, the conclusions, the checks that passed, and the verdict."""
+    run = assessment.run
     console = Console(markup=False, highlight=False)
     if not console.is_terminal and "COLUMNS" not in os.environ:
         console.width = PIPE_WIDTH
     for name, about in run.targets.items():
         _scheme, _, address = about.partition("://")
         console.print(about if address.startswith(name) else f"{name}: {about}")
-    for table in summary.tables(run):
+    for table in summary.tables(assessment):
         console.print(f"\n{table.title}", style="bold")
         _print_table(console, table)
     if settings := summary.shared_settings(run):
         console.print(f"\nSettings: {settings}")
-    conclusions = [
-        Text(text, "yellow" if is_warning else "green")
-        for text, is_warning in summary.conclusions(run)
+    notes = [Text(str(text), "yellow") for text in (*summary.notes(run), *assessment.unpaired)]
+    conclusions = [*map(_coloured, summary.conclusions(run))]
+    ending = [
+        Text(f"Passed: {check}") for check in assessment.checks if check.verdict == Verdict.PASSED
     ]
-    for lines in [Text(text, "yellow") for text in summary.notes(run)], conclusions, run.leftovers:
+    if verdict := summary.maybe_verdict(assessment):
+        ending.append(_coloured(verdict))
+    for lines in notes, conclusions, run.leftovers, ending:
         if lines:
             console.print("", *lines, sep="\n", soft_wrap=True)
+
+
+def _coloured(statement: summary.Statement) -> Text:
+    return Text(statement.text, "yellow" if statement.is_warning else "green")
 
 
 def _print_table(console: Console, table: summary.TextTable) -> None:

@@ -54,6 +54,8 @@ def both(node: Node) -> str:
         ("put --clients 1,0", 128, "give at least 1"),
         ("put --clients 1,,2", 128, "whole number"),
         ("sweep put --clients 1,2 --slo p99<1s", 128, "only one number of --clients"),
+        ("put --slo p99<+10% --endpoints 127.0.0.1:1", 128, "needs a baseline"),
+        ("put --save x --report ./x --endpoints 127.0.0.1:1", 128, "would overwrite"),
         ("sweep put", 128, "needs --slo"),
         pytest.param(f"compare {shlex.quote(__file__)}", 128, "was not written by", id="compare"),
     ],
@@ -132,20 +134,20 @@ def test_targets_alternate_and_runs_can_be_compared(
     bench: Bench, node: Node, tmp_path: Path
 ) -> None:
     old, new = tmp_path / "old.json", tmp_path / "new.json"
-    said = bench(f"put {SMALL} {both(node)} --slo p99<1h --save {old}")
+    said = bench(f"put {SMALL} {both(node)} --slo p50<1h --save {old}")
     assert re.findall(r"(?m)^(.): put, 100 clients$", said) == list("abbaab")
-    assert re.search(r"b / a +[\d.]+ × \[[\d.]+-[\d.]+\]", said)
+    assert re.search(r"b / a +[\d.]+ × \[[\d.e-]+-[\d.,]+\]", said)
     said = bench(
-        f"put {SMALL} --val-size 9 --endpoints {node.address} --slo p50<1us --save {new}", 1
+        f"put {SMALL} --val-size 9 --target b={node.address} --slo p50<1us --save {new}", 1
     )
-    assert "missed p50<1us" in said
+    assert "Failed: put on b, p50<1us" in said
     said = bench(f"compare {old} {new} --report {tmp_path / 'report.html'}")
-    assert "new / old/a" in said and "differs in: keys" in said
+    assert "of old/b in keys.pods.value_size (9 instead of 256)" in said and "×" not in said
     assert re.search(r"(?m)^put +old/a .* 256 B$", said) and re.search(
         r"(?m)^put +new .* 9 B$", said
     )
     page = (tmp_path / "report.html").read_text()
-    assert page.index("new had") < page.index('class="chart"') < page.index("new / old/a")
+    assert page.index("new was not compared") < page.index('class="chart"')
     assert f"kvnode {__version__}, 1 member: " in page
     assert json.loads(bench(f"compare {old} -w json")) == json.loads(old.read_text())
 
@@ -160,21 +162,23 @@ def test_each_concurrency_level_runs_on_each_target(
     assert started == [("a", "1"), ("b", "1"), ("a", "20"), ("b", "20")]
     assert re.findall(r"put, (\d+) clients? +b / a +[\d.]+ ×", said) == ["1", "20"]
     assert bench(f"compare {path}") in said
-    assert "put, 20 clients on b missed" in bench(f"compare {path} --slo p50<1us", 1)
+    assert "put, 20 clients on b, p50<1us" in bench(f"compare {path} --slo p50<1us", 1)
 
 
 def test_a_sweep_reports_the_load_that_was_carried(bench: Bench, node: Node) -> None:
     sweep = f"sweep --endpoints {node.address} --key-space-size 5"
-    said = bench(f"{sweep} kubernetes --total 20 --kubernetes-nodes 1000 --max 1500 --slo p99<1h")
+    said = bench(f"{sweep} kubernetes --total 20 --kubernetes-nodes 1000 --max 1500 --slo max<1h")
+    assert said.index("at 1,000 nodes: it met the objectives") < said.index("removing the keys")
     assert "carries 1,500 nodes. No higher load was tried." in said
-    assert "at any load" in bench(f"{sweep} put --total 1 --rate 3 --slo p99<1us", 1)
+    assert "at any load" in bench(f"{sweep} put --total 1 --rate 3 --slo max<1us", 1)
+    assert "samples" in bench(f"{sweep} put --total 1 --rate 3 --max 6 --slo p99<1h", 12)
 
 
 @pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("clients", [1, 20])
 def test_a_sweep_warns_if_all_clients_were_busy(bench: Bench, node: Node, clients: int) -> None:
     """All 20 requests are due before the first response can arrive."""
-    load = f"--total 20 --rate 1000000 --max 1000000 --clients {clients} --slo p99<1h"
+    load = f"--total 20 --rate 1000000 --max 1000000 --clients {clients} --slo max<1h"
     said = bench(f"sweep put {load} --endpoints {node.address}")
     assert ("All --clients were busy" in said) == (clients == 1)
 

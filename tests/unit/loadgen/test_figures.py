@@ -1,4 +1,4 @@
-"""From samples to percentiles, objectives, ratios and the steps of a sweep."""
+"""From samples to percentiles, tables, charts and the steps of a sweep."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ import pytest
 from msgspec.structs import replace
 
 from kvnode._core.loadgen.tally import SAMPLE, WRONG
-from kvnode.base.errors import ConfigError
+from kvnode.loadgen.api import LoadTest, compare
+from kvnode.loadgen.judging.objectives import parse_objectives
+from kvnode.loadgen.judging.verdicts import assess
 from kvnode.loadgen.measurement import Observer
-from kvnode.loadgen.objectives import misses, parse_objectives
 from kvnode.loadgen.output.report import _by_load, _colours, _over_time, render
 from kvnode.loadgen.output.summary import (
     PRODUCT_COLOURS,
     conclusions,
-    failures,
     headlines,
     notes,
     ratios,
@@ -35,24 +35,12 @@ from kvnode.loadgen.results import (
     Measurement,
     Point,
     Run,
-    merge_runs,
     new_histogram,
 )
 from kvnode.loadgen.runner import CapacitySearch, overview, sweep
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, read_workload
-
-PUT = read_workload("put")
-
-
-def samples(micros: list[int]) -> np.ndarray:
-    return np.array([(0, value * 1000, 0, 1, 0) for value in micros], SAMPLE)
-
-
-def measurement(micros: list[int], failed: int = 0) -> Measurement:
-    recorder = Recorder(PUT)
-    recorder.add(samples(micros), {(0, "no leader"): failed})
-    return Measurement(recorder.figures(1), [], [], 0, 0, 0, False, False, [])
+from tests.unit.loadgen.runs import PUT, measurement, samples
 
 
 def test_recording_in_bulk_equals_recording_each_value() -> None:
@@ -73,32 +61,15 @@ def test_a_long_series_stays_short_and_keeps_its_spike() -> None:
     assert max(tails) == 0.008192
 
 
-@pytest.mark.parametrize(
-    ("text", "failed", "missed"),
-    [
-        ("p99<1ms, put:p50<=101us, rate>99", 0, []),
-        ("p99.9<1ms,max<1s", 0, ["p99.9<1ms (20.09 ms)"]),
-        ("p99<1ms", 1, ["no errors (1)"]),
-        ("p99<1ms,errors<1%", 1, []),
-        ("errors<1%,rate>100", 25, ["errors<1% (20%)", "rate>100 (100/s)"]),
-    ],
-)
-def test_objectives(text: str, failed: int, missed: list[str]) -> None:
-    assert (
-        misses(parse_objectives(text, [PUT]), [measurement([100] * 99 + [20_000], failed)])
-        == missed
-    )
-
-
-def test_a_measurement_without_a_success_meets_no_latency() -> None:
-    assert misses(parse_objectives("p99<1h", [PUT]), [measurement([])]) == ["p99<1h (no success)"]
+def failures(run: Run) -> list[str]:
+    return [str(check) for check in assess(run).checks if check.verdict == "failed"]
 
 
 def run_of(*measurements: Measurement) -> Run:
     return Run(
         targets={"a": ""},
         cases=[Case(PUT, {"a": list(measurements)})],
-        objectives="p99<1h",
+        objectives="max<1h",
         verified=True,
     )
 
@@ -112,7 +83,7 @@ def test_a_load_that_the_quota_cut_short_meets_no_objective() -> None:
 @pytest.mark.parametrize("is_sweep", [False, True])
 def test_verification_has_a_verdict_after_a_missed_objective(is_sweep: bool) -> None:
     run = run_of(slow := measurement([5000]))
-    run.objectives, slow.checked = "p99<1ms", {"writes": 1}
+    run.objectives, slow.checked = "max<1ms", {"writes": 1}
     if is_sweep:
         run.cases[0].load = 1
         run.capacities["a"] = Capacity(load=0, unit="requests/s", limit="")
@@ -131,7 +102,7 @@ def test_a_sweep_shows_the_latencies_that_its_objectives_name() -> None:
     }
     case = Case(read_workload("lease"), {"a": [step]}, load=10)
     run = Run(targets={"a": ""}, cases=[case], objectives="grant:p75<1s,p100<1s,p99.0<1s,rate>1")
-    _, head, rows, _ = tables(run)[0]
+    _, head, rows, _ = tables(assess(run))[0]
     assert head[-6:] == ["p50", "p75", "p99", "p99.9", "max", "errors"]
     assert {row[0]: row[head.index("p75")] for row in rows} == {
         "lease at 10/s": "0.1",
@@ -195,7 +166,7 @@ def test_unanswered_requests_are_latencies_but_not_throughput() -> None:
 
 
 def test_saved_runs_have_plain_percentiles() -> None:
-    saved = json.loads(run_of(measurement(list(range(1, 101)))).encode())
+    saved = json.loads(LoadTest(run_of(measurement(list(range(1, 101))))).json())
     assert saved["cases"][0]["measurements"]["a"][0]["operations"]["put"]["latency_ms"] == {
         "p50": 0.05,
         "p90": 0.09,
@@ -204,13 +175,6 @@ def test_saved_runs_have_plain_percentiles() -> None:
         "p99.9": 0.1,
         "max": 0.1,
     }
-
-
-@pytest.mark.parametrize("rounds", [1, 2])
-def test_a_comparison_of_single_rounds_says_so(rounds: int) -> None:
-    case = Case(PUT, {"a": [measurement([100])] * 2, "b": [measurement([100])] * rounds})
-    said = "".join(notes(Run(targets={"a": "", "b": ""}, cases=[case])))
-    assert ("shows no spread" in said) == (rounds == 1)
 
 
 def test_the_default_table_fits_into_80_columns(
@@ -222,9 +186,9 @@ def test_the_default_table_fits_into_80_columns(
         figures.keys = figures.key_rate = 1_234_567
     longest = replace(PUT, name="lease: keep-alive")
     cases = [Case(workload, {"a": [measured]}) for workload in (PUT, longest)]
-    print_run(Run(targets={"a": ""}, cases=cases))
+    print_run(assess(Run(targets={"a": ""}, cases=cases)))
     said = capsys.readouterr().out
-    assert ["put", "1", *["0.123"] * 4, "1,000"] in map(str.split, said.splitlines())
+    assert ["put", "1", "1", *["0.123"] * 4, "1,000"] in map(str.split, said.splitlines())
     assert "1,234,567" in said
 
 
@@ -237,10 +201,10 @@ def test_a_narrow_terminal_shows_each_figure(
         name: [measurement([1_234_567] * 4321, 98_765)] * 2 for name in ("production", "staging")
     }
     run = Run(targets=dict.fromkeys(measurements, ""), cases=[Case(PUT, measurements)])
-    print_run(run)
+    print_run(assess(run))
     said = capsys.readouterr().out
     assert max(map(len, said.splitlines())) <= width
-    assert all(cell in said for table in tables(run) for row in table.rows for cell in row)
+    assert all(cell in said for table in tables(assess(run)) for row in table.rows for cell in row)
 
 
 @pytest.mark.slow(seconds=20)
@@ -258,15 +222,8 @@ def test_the_legend_names_the_errors_of_a_target_once() -> None:
     assert legend == ["a", "errors of a", "b", "errors of b"]
 
 
-@pytest.mark.parametrize("text", ["p99", "p99<10", "p999<1s", "errors<1", "get:p99<1s", "fast"])
-def test_a_bad_objective_is_refused(text: str) -> None:
-    with pytest.raises(ConfigError, match=text):
-        parse_objectives(text, [PUT])
-
-
 def test_ratios_come_with_their_spread() -> None:
     assert spread(ratios([20, 700, 60], [10, 100, 10])) == "6 [2-7]"
-    assert spread(ratios([20, 40], [10, 20], paired=False)) == "2 [1-4]"
 
 
 @pytest.mark.parametrize("capacity", [0, 1, 7, 999, 1000, 23_456, 50_000])
@@ -315,46 +272,14 @@ def sweep_of(limit: str = "") -> Run:
             {"put, 5 clients": "3 ×", "put, 9 clients": "0.5 ×"},
         ),
         ({9: 20}, {5: 30, 9: 10}, {"put, 9 clients": "0.5 ×"}),
-        ({9: 20}, {5: 30}, {"put": "1.5 ×"}),
     ],
 )
 def test_saved_runs_are_compared_at_each_level(
     old: dict[int, int], new: dict[int, int], expected: dict[str, str]
 ) -> None:
-    run = merge_runs({"old": levels_of(old), "new": levels_of(new)})
-    assert {row[0]: row[2] for row in tables(run)[1].rows} == expected
-    assert all(ratio in headlines(run)[0].text for ratio in expected.values())
-
-
-@pytest.mark.parametrize(
-    ("rates", "ratio", "shows_none", "has_few"),
-    [
-        ([7], "0.7 × the", False, True),
-        ([4, 6, 9], "0.6 × [0.4-0.9] the", False, True),
-        ([9, 12, 13, 14, 15], "1.3 × [0.9-1.5] the", True, True),
-        ([10, 12, 12, 12, 12, 13], "1.2 × [1-1.3] the", True, False),
-        ([11, 12, 12, 12, 12, 13], "1.2 × [1.1-1.3] the", False, False),
-    ],
-)
-def test_a_headline_tells_noise_from_a_result(
-    rates: list[int], ratio: str, shows_none: bool, has_few: bool
-) -> None:
-    rounds = {
-        "a": [measurement([100] * 10)] * len(rates),
-        "b": [measurement([100] * rate) for rate in rates],
-    }
-    [(text, _)] = headlines(Run(targets={"a": "", "b": ""}, cases=[Case(PUT, rounds)]))
-    assert f"b had {ratio} throughput of a" in text
-    assert ("no difference was shown" in text) == shows_none
-    assert ("by chance" in text) == has_few
-
-
-def test_a_headline_names_the_levels_without_a_difference() -> None:
-    old, new = levels_of({1: 10, 5: 10}), levels_of({1: 10, 5: 30})
-    assert (
-        "no difference was shown with 1 client."
-        in headlines(merge_runs({"a": old, "b": new}))[0].text
-    )
+    assessment = compare(LoadTest(levels_of(old)), LoadTest(levels_of(new))).assessment
+    assert {row[0]: row[2] for row in tables(assessment)[1].rows} == expected
+    assert all(ratio in headlines(assessment)[0].text for ratio in expected.values())
 
 
 def test_the_levels_of_an_overview_share_its_bytes() -> None:
@@ -366,12 +291,12 @@ def test_the_levels_of_an_overview_share_its_bytes() -> None:
 
 
 def test_a_shared_setting_is_printed_once(capsys: pytest.CaptureFixture[str]) -> None:
-    print_run(run := sweep_of())
+    print_run(assess(run := sweep_of()))
     said = capsys.readouterr().out
     assert [said.count(text) for text in ("clients", "256 B", "0.5 s")] == [1] * 3
     assert "Settings that differ" not in said
     run.cases[0].workload.conns = 9
-    assert "conns" not in shared_settings(run) and tables(run)[-1].head == ["", "conns"]
+    assert "conns" not in shared_settings(run) and tables(assess(run))[-1].head == ["", "conns"]
 
 
 @pytest.mark.parametrize("cause", ["generator_limited", "reached_quota"])
@@ -391,7 +316,7 @@ def test_busy_clients_at_the_lowest_failed_load_make_a_warning(busy_from: int) -
 
     sandbox = Mock(run=measure, observer=Observer(), target=Target("a", []))
     run = Run(targets={"a": ""}, cases=[])
-    objectives = parse_objectives("p99<1ms", [PUT])
+    objectives = parse_objectives("max<1ms", [PUT])
     sweep([sandbox], lambda load: replace(PUT, rate=load), objectives, run, first=80)
     assert conclusions(run)[0].is_warning == (busy_from == 20)
 
@@ -404,9 +329,9 @@ def test_a_result_that_the_generator_limited_is_not_green(
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.delenv("NO_COLOR", raising=False)
     run = run_of(measurement([100]), replace(measurement([100]), generator_limited=limited))
-    print_run(run)
-    assert f"{colour}The objectives were met" in capsys.readouterr().out
-    assert headlines(run)[0].is_warning == limited
+    print_run(assess(run))
+    assert f"{colour}Verdict: passed. The objectives were met" in capsys.readouterr().out
+    assert headlines(assess(run))[0].is_warning == limited
 
 
 @pytest.mark.slow(seconds=5)

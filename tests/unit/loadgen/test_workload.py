@@ -84,7 +84,7 @@ def test_a_change_without_an_effect_is_refused(name: str, change: str) -> None:
 
 def test_the_pages_have_a_valid_example_and_every_field(tmp_path: Path) -> None:
     text = REFERENCE.read_text()
-    (tmp_path / "shop.yaml").write_text(re.findall(r"(?s)```yaml\n(.*?)```", GUIDE.read_text())[0])
+    (tmp_path / "shop.yaml").write_text(re.findall(r"(?s)```yaml\n(.*?)```", GUIDE.read_text())[-1])
     assert read_workload(str(tmp_path / "shop.yaml")).watchers
     assert not [
         field

@@ -1,0 +1,384 @@
+"""Gives a run its verdict, which is the worst among its *checks*.
+
+One rule decides each objective. The measurements leave a range of possible values. For a relative
+objective, that is the confidence interval of the ratio. For an absolute one, it is the measured
+value, or has no upper end while samples are missing. The check passes if the whole range meets the
+objective, misses it if none of the range does, and is inconclusive otherwise.
+
+The more relative checks a run has, the likelier one of them is unlucky. So they share one
+FALSE_ALARM_PART (Bonferroni's correction), and all intervals of the run have that confidence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from enum import StrEnum
+from math import ceil, inf, isfinite, nan, sqrt
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from kvnode.loadgen.judging.intervals import ROUNDS_MAX, Estimate, estimate
+from kvnode.loadgen.judging.objectives import Objective, parse_objectives, percentile_of
+from kvnode.loadgen.judging.pairs import Pair, Unpaired, baselines_of, find_pairs
+from kvnode.loadgen.results import (
+    ALL,
+    Case,
+    Figures,
+    Measurement,
+    Run,
+    by_round,
+    figure,
+    over_rounds,
+)
+
+FALSE_ALARM_PART = 0.05
+TAIL_SAMPLES_MIN = 5
+"""A percentile needs this many samples above it, so p99 needs 500 in all."""
+RATE_SAMPLES_MIN = 10
+ROUNDS_ADVISED = 6
+"""For a run with a single round, whose noise is unknown."""
+
+
+class Verdict(StrEnum):
+    """The outcome of a load test, or of one check. Each equals its text, such as "passed".
+
+    PASSED: the objectives were met. INCONCLUSIVE: there is too much noise, or too little data.
+    REGRESSED: a relative objective was missed, or there were errors that the baseline did not have.
+    FAILED: an absolute objective was missed, a response was wrong, or most requests failed.
+    """
+
+    PASSED = "passed"
+    INCONCLUSIVE = "inconclusive"
+    REGRESSED = "regressed"
+    FAILED = "failed"
+
+
+class Ratio(Struct):
+    """A figure of a target, divided by that of its baseline."""
+
+    workload: str
+    """The workload's name, with its load or its number of clients if the run has several."""
+    target: str
+    """The target's name."""
+    baseline: str
+    """The baseline's name."""
+    operation: str
+    """The name of an operation, or "all"."""
+    measure: str
+    """The throughput "rate", or a percentile of the latency such as "p99"."""
+    value: float | None = None
+    """The ratio, such as 1.1 for 10% more. It is None if there are too few samples."""
+    interval: tuple[float, float] | None = None
+    """Its confidence interval. It is None without a value, and for a single round."""
+
+
+class Check(Struct):
+    """The verdict on one objective, for one workload on one target."""
+
+    verdict: Verdict
+    """Its outcome."""
+    workload: str
+    """As in `Ratio`."""
+    target: str
+    """The target's name."""
+    objective: str
+    """The objective as it was written, or a rule that needs none, such as "no new errors"."""
+    finding: str
+    """What was measured, in words. If it is inconclusive, this says what would decide it."""
+    rounds_needed: int | None = None
+    """About how many rounds would decide an inconclusive check. It is None if that is unknown."""
+
+    def __str__(self) -> str:
+        place = f"{self.workload} on {self.target}" if self.workload else self.target
+        return f"{place}, {self.objective}: {self.finding}."
+
+
+class Assessment(NamedTuple):
+    """A run, and all that follows from it. `checks` start with the worst."""
+
+    run: Run
+    objectives: list[Objective]
+    pairs: list[Pair]
+    unpaired: list[Unpaired]
+    confidence: float
+    checks: list[Check]
+
+    @property
+    def verdict(self) -> Verdict | None:
+        """The worst verdict. It is None if there was no objective, and nothing went wrong."""
+        return self.checks[0].verdict if self.checks else None
+
+    @property
+    def compared_measures(self) -> list[str]:
+        """The throughput, the usual percentiles, and those that relative objectives name."""
+        named = {objective.measure for objective in self.objectives if objective.is_relative}
+        latencies = sorted((named | {"p50", "p99"}) - {"rate"})
+        return ["rate", *sorted(latencies, key=lambda name: percentile_of(name) or 0)]
+
+    def ratio(self, pair: Pair, operation: str, measure: str) -> Ratio:
+        """Compares a pair in one measure. The checks are based on the same figures."""
+        ratio = Ratio(self.run.title(pair.case), pair.target, pair.baseline, operation, measure)
+        if isinstance(found := _estimate(pair, operation, measure), Estimate):
+            ratio.value = found.ratio
+            ratio.interval = found.interval(self.confidence) if isfinite(found.error) else None
+        return ratio
+
+
+class _Outcome(NamedTuple):
+    """A check, without the place that it is about."""
+
+    verdict: Verdict
+    objective: str
+    finding: str
+    rounds_needed: int | None = None
+
+
+class _Shortage(NamedTuple):
+    """Too few samples, and the number of rounds that would bring enough."""
+
+    finding: str
+    rounds_needed: int | None
+
+
+def describe_ratio(value: float, interval: tuple[float, float] | None) -> str:
+    """Returns text such as "1.2 × [1.1-1.31]"."""
+    return f"{figure(value)} ×" + (" [{}-{}]".format(*map(figure, interval)) if interval else "")
+
+
+def assess(run: Run) -> Assessment:
+    """Checks a run against its objectives. Errors: ConfigError if they are not valid."""
+    objectives = parse_objectives(run.objectives, [case.workload for case in run.cases])
+    relative = [objective for objective in objectives if objective.is_relative]
+    pairs, unpaired = find_pairs(run)
+    count = sum(len(_applicable(relative, pair.case, pair.target)) for pair in pairs)
+    confidence = 1 - FALSE_ALARM_PART / max(count, 1)
+    # A slow baseline must not fail the change that repairs it.
+    judged = list(baselines_of(run) if relative else run.targets)
+    checks: list[Check] = []
+
+    def add(case: Case | None, target: str, outcomes: Iterable[_Outcome]) -> None:
+        title = run.title(case) if case else ""
+        checks.extend(Check(outcome.verdict, title, target, *outcome[1:]) for outcome in outcomes)
+
+    for case in run.cases:
+        for target, measurements in case.measurements.items():
+            add(case, target, _check_responses(measurements))
+            capacity = run.capacities.get(target)
+            if not case.load:  # a sweep overloads its targets on purpose
+                add(case, target, _check_progress(measurements, objectives))
+            if target in judged and case.load in (0, capacity and capacity.load):
+                add(case, target, _check_absolute(objectives, case, target))
+    for pair in pairs:
+        for objective in _applicable(relative, pair.case, pair.target):
+            add(pair.case, pair.target, [_check_relative(objective, pair, confidence)])
+        if relative or not pair.case.load:
+            add(pair.case, pair.target, _check_new_errors(pair, objectives))
+    for case, target, reason, _ in unpaired:
+        for objective in _applicable(relative, case, target):
+            add(case, target, [_Outcome(Verdict.INCONCLUSIVE, objective.text, reason)])
+    for target in judged:
+        checked = {check.objective for check in checks if check.target == target}
+        add(None, target, _check_coverage(run, target, objectives, checked))
+    checks.sort(key=lambda check: list(Verdict).index(check.verdict), reverse=True)
+    return Assessment(run, objectives, pairs, unpaired, confidence, checks)
+
+
+def judge_step(objectives: Sequence[Objective], case: Case, target: str) -> tuple[Verdict, str]:
+    """Returns the verdict on a step of a sweep, and the objectives that it did not pass."""
+    outcomes = list(_check_absolute(objectives, case, target))
+    for verdict in Verdict.FAILED, Verdict.INCONCLUSIVE:
+        if own := [outcome for outcome in outcomes if outcome.verdict == verdict]:
+            return verdict, ", ".join(f"{item.objective} ({item.finding})" for item in own)
+    return Verdict.PASSED, ""
+
+
+def _applicable(objectives: Iterable[Objective], case: Case, target: str) -> list[Objective]:
+    measured = case.measurements[target][0].operations
+    return [objective for objective in objectives if objective.operation in measured]
+
+
+def _check_coverage(
+    run: Run, target: str, objectives: Iterable[Objective], checked: set[str]
+) -> Iterator[_Outcome]:
+    """A target does not pass an objective just because it had no check of it."""
+    capacity = run.capacities.get(target)
+    if capacity and not capacity.load:
+        verdict = Verdict.INCONCLUSIVE if capacity.inconclusive else Verdict.FAILED
+        why = f"{capacity.inconclusive} {capacity.limit}".strip().removesuffix(".")
+        yield _Outcome(verdict, "the sweep", f"it did not meet the objectives at any load. {why}")
+        return
+    for objective in objectives:
+        if objective.text not in checked:
+            yield _Outcome(Verdict.INCONCLUSIVE, objective.text, "it was not measured")
+
+
+# --- objectives -----------------------------------------------------------------------------------
+
+
+def _decide(objective: Objective, low: float, high: float) -> Verdict:
+    if objective.allows(low) != objective.allows(high):
+        return Verdict.INCONCLUSIVE
+    if objective.allows(low):
+        return Verdict.PASSED
+    return Verdict.REGRESSED if objective.is_relative else Verdict.FAILED
+
+
+def _samples_needed(tail_percent: float) -> int:
+    """Returns how many samples have TAIL_SAMPLES_MIN in this part. One decides none or all."""
+    return ceil(round(100 * TAIL_SAMPLES_MIN / tail_percent, 3)) if 0 < tail_percent < 100 else 1
+
+
+def _shortage(samples: int, needed: int, rounds: int, owner: str = "it") -> _Shortage:
+    finding = f"{owner} has {samples:,} of the {needed:,} samples that this needs"
+    if not samples:
+        return _Shortage(finding, None)
+    rounds = ceil(rounds * needed / samples)
+    return _Shortage(f"{finding}; about {rounds:,} rounds, or longer ones, would have them", rounds)
+
+
+def _check_absolute(objectives: Sequence[Objective], case: Case, target: str) -> Iterator[_Outcome]:
+    measurements = case.measurements[target]
+    absolute = [objective for objective in objectives if not objective.is_relative]
+    for objective in _applicable(absolute, case, target):
+        total = over_rounds(measurements, objective.operation)
+        yield _check_bound(objective, total, len(measurements))
+    # A failed request has no latency, so none may fail. With a baseline, see `_check_new_errors`.
+    if objectives and len(absolute) == len(objectives):
+        strict = _without_error_bound(measurements, objectives)
+        if failed := sum(over_rounds(measurements, name).failed for name in strict):
+            yield _Outcome(Verdict.FAILED, "no errors", f"{failed:,} failed")
+
+
+def _check_bound(objective: Objective, total: Figures, rounds: int) -> _Outcome:
+    """Too few samples can miss a bound, if even perfect further ones would not help."""
+    percentile = percentile_of(objective.measure)
+    if objective.measure == "rate":
+        verdict = _decide(objective, total.rate, total.rate)
+        return _Outcome(verdict, objective.text, f"{total.rate:,.0f}/s")
+    if percentile is None:
+        samples, needed = total.count + total.failed, _samples_needed(objective.bound)
+        low = 100 * total.failed / max(samples, needed)
+        finding = f"{100 * total.failed / (samples or 1):.3g}%"
+    elif not total.count:
+        return _Outcome(Verdict.FAILED, objective.text, "no success")
+    else:
+        samples, needed = total.samples, _samples_needed(100 - percentile)
+        low = total.latency(percentile)
+        finding = f"{low * 1000:,.2f} ms"
+        if samples < needed:
+            rank = samples - TAIL_SAMPLES_MIN
+            low = total.latency(100 * rank / samples) if rank > 0 else 0
+    verdict = _decide(objective, low, inf if samples < needed else low)
+    if verdict == Verdict.INCONCLUSIVE:
+        return _Outcome(verdict, objective.text, *_shortage(samples, needed, rounds))
+    return _Outcome(verdict, objective.text, finding)
+
+
+def _estimate(pair: Pair, operation: str, measure: str) -> Estimate | _Shortage:
+    case, target, baseline = pair
+    percentile = percentile_of(measure)
+    needed = RATE_SAMPLES_MIN if percentile is None else _samples_needed(100 - percentile)
+    own, other = (by_round(case.measurements[name], operation) for name in (target, baseline))
+    # A target's throughput may well be 0. But nothing can be divided by a baseline's 0.
+    for name, rounds in [(baseline, other)] + ([] if percentile is None else [(target, own)]):
+        samples = sum(min(figures.samples, figures.count) for figures in rounds)
+        if samples < needed:
+            return _shortage(samples, needed, len(rounds), name)
+    # A sweep measures one target after the other, and an interrupted run may lack a last round.
+    paired = case.paired and not case.load and len(own) == len(other)
+    return estimate(own, other, percentile, paired)
+
+
+def _check_relative(objective: Objective, pair: Pair, confidence: float) -> _Outcome:
+    found = _estimate(pair, objective.operation, objective.measure)
+    if isinstance(found, _Shortage):
+        return _Outcome(Verdict.INCONCLUSIVE, objective.text, *found)
+    interval = found.interval(confidence)
+    verdict = _decide(objective, *interval)
+    has_spread = isfinite(found.error)
+    finding = f"{describe_ratio(found.ratio, interval if has_spread else None)} {pair.baseline}"
+    rounds = None
+    if verdict == Verdict.INCONCLUSIVE:
+        if not has_spread:
+            rounds = ROUNDS_ADVISED
+            finding += f"; a single round does not show the noise, so start with {rounds} rounds"
+        elif rounds := found.maybe_rounds_to_exclude(objective.bound, confidence):
+            finding += f"; about {rounds:,} rounds would decide it"
+        else:
+            finding += f"; it would take over {ROUNDS_MAX:,} rounds to decide it"
+    return _Outcome(verdict, objective.text, finding, rounds)
+
+
+# --- errors ---------------------------------------------------------------------------------------
+
+
+def _without_error_bound(
+    measurements: Sequence[Measurement], objectives: Iterable[Objective]
+) -> list[str]:
+    """Returns the operations whose errors no objective such as errors<1% covers."""
+    bounded = {objective.operation for objective in objectives if objective.measure == "errors"}
+    names = [] if ALL in bounded else measurements[0].operations
+    return [name for name in names if name != ALL and name not in bounded]
+
+
+def _check_new_errors(pair: Pair, objectives: Iterable[Objective]) -> Iterator[_Outcome]:
+    """A kind of error is new unless the baseline had it in as large a part of its requests."""
+    own, other = (pair.case.measurements[name] for name in (pair.target, pair.baseline))
+    for name in _without_error_bound(own, objectives):
+        total, baseline = over_rounds(own, name), over_rounds(other, name)
+        scale = (total.count + total.failed) / (baseline.count + baseline.failed or nan)
+        for kind, count in total.errors.items():
+            known = baseline.errors.get(kind, 0)
+            excess = count - known * scale if known else count
+            if excess > 0:
+                # A count of rare events has itself as its variance.
+                is_noise = known and excess < 2 * sqrt(count + known * scale**2)
+                yield _Outcome(
+                    Verdict.INCONCLUSIVE if is_noise else Verdict.REGRESSED,
+                    "no new errors",
+                    f'{count:,} of `{name}` failed with "{kind}", and {known:,} on {pair.baseline}',
+                )
+
+
+def _check_responses(measurements: Sequence[Measurement]) -> Iterator[_Outcome]:
+    if any(measurement.is_wrong for measurement in measurements):
+        yield _Outcome(Verdict.FAILED, "verification", "it got wrong responses")
+    findings = (text for measurement in measurements for text in measurement.findings)
+    for text in dict.fromkeys(findings):
+        yield _Outcome(Verdict.FAILED, "after the load", text)
+
+
+def _check_progress(
+    measurements: Sequence[Measurement], objectives: Sequence[Objective]
+) -> Iterator[_Outcome]:
+    """Fails a load that did not take place as planned."""
+    if not any(measurement.operations[ALL].count for measurement in measurements):
+        problem = "it had no successful request"
+    elif objectives and any(measurement.reached_quota for measurement in measurements):
+        problem = (
+            "it stopped at the quota, too early to judge the objectives. "
+            "Compact the store, or write less"
+        )
+    else:
+        problem = _mostly_failed(measurements, objectives)
+    if problem:
+        yield _Outcome(Verdict.FAILED, "the load", problem)
+
+
+def _mostly_failed(measurements: Sequence[Measurement], objectives: Sequence[Objective]) -> str:
+    """Describes a round that mostly failed. An error-rate objective overrides this rule."""
+    bounded = {objective.operation for objective in objectives if objective.measure == "errors"}
+    for measurement in measurements:
+        for name, figures in measurement.operations.items():
+            if figures.failed > figures.count and not bounded & {name, ALL}:
+                return (
+                    f"it had {figures.failed:,} errors and only {figures.count:,} "
+                    f"successes of `{name}`"
+                )
+        # Without a rate, no requests are sent while the store is unavailable, so few of them fail.
+        total = measurement.operations[ALL]
+        away = sum(max(min(length, total.seconds - start), 0) for start, length in measurement.gaps)
+        if total.failed and away > total.seconds / 2 and not bounded:
+            return f"it had no success in {away:.1f} of its {total.seconds:.1f} s"
+    return ""

@@ -1,0 +1,63 @@
+"""Summarizes a run in GitHub's Markdown, for a pull request's comment or a job's summary.
+
+Names and error messages come from users and servers. They appear only in code spans, because
+a backslash would not keep GitHub from turning @name into a mention, or a URL into a link.
+"""
+
+from __future__ import annotations
+
+import re
+
+from kvnode.loadgen.judging.verdicts import Assessment, Verdict
+from kvnode.loadgen.output import summary
+from kvnode.loadgen.output.summary import TextTable
+
+COMMENT_CHARACTERS = 60_000
+"""GitHub refuses a comment of more than 65,536 characters."""
+_MARKS = {
+    Verdict.PASSED: "✅",
+    Verdict.INCONCLUSIVE: "❔",
+    Verdict.REGRESSED: "❌",
+    Verdict.FAILED: "❌",
+}
+
+
+def render(assessment: Assessment) -> str:
+    """Returns the verdict, its checks and the headlines. The tables and notes are folded."""
+    run, verdict = assessment.run, assessment.verdict
+    statements = summary.headlines(assessment) + summary.conclusions(run)
+    blocks = [
+        f"### {_MARKS[verdict]} kvnode bench: {verdict}" if verdict else "### kvnode bench",
+        "\n".join(f"- **{check.verdict}** {_code(str(check))}" for check in assessment.checks),
+        *(_code(line) for statement in statements for line in statement.text.splitlines()),
+        *(_code(str(unpaired)) for unpaired in assessment.unpaired),
+        "<details><summary>Figures and notes</summary>",
+        "\n".join(f"- {_code(f'{name}: {about}')}" for name, about in run.targets.items()),
+        *map(_table, summary.tables(assessment)),
+        f"Settings: {settings}" if (settings := summary.shared_settings(run)) else "",
+        "\n".join(f"- {_code(text)}" for text in summary.notes(run) + run.leftovers),
+        "</details>",
+    ]
+    text = "\n\n".join(filter(None, blocks))
+    if len(text) <= COMMENT_CHARACTERS:
+        return text
+    whole_lines, _, _ = text[:COMMENT_CHARACTERS].rpartition("\n")
+    return f"{whole_lines}\n\n**The rest is not shown.** `--report` has all of it."
+
+
+def _table(table: TextTable) -> str:
+    rows = [
+        table.head,
+        [":--" if number < table.labels else "--:" for number in range(len(table.head))],
+        *(
+            [_code(cell).replace("|", r"\|") for cell in row[: table.labels]] + row[table.labels :]
+            for row in table.rows
+        ),
+    ]
+    return f"**{table.title}**\n\n" + "\n".join(f"| {' | '.join(row)} |" for row in rows)
+
+
+def _code(text: str) -> str:
+    """Returns a code span of one line. Its delimiter is longer than any backticks in the text."""
+    ticks = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))
+    return f"{ticks} {' '.join(text.split())} {ticks}" if text.strip() else ""
