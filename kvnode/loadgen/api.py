@@ -144,10 +144,10 @@ def compare(*runs: LoadTest | str | os.PathLike[str], slo: str = "") -> LoadTest
     workloads = [case.workload for case in run.cases]
     objectives = parse_objectives(run.objectives, workloads, has_baseline=len(run.targets) > 1)
     result = LoadTest(run)
-    if any(objective.is_relative for objective in objectives):
-        for unpaired in result.assessment.unpaired:
-            if unpaired.workloads_differ or not result.assessment.pairs:
-                raise ConfigError(f"there is no verdict: {unpaired}")
+    unpaired = result.assessment.unpaired
+    is_unlike = not result.assessment.pairs or any(item.workloads_differ for item in unpaired)
+    if is_unlike and any(objective.is_relative for objective in objectives):
+        raise ConfigError(" ".join(["these runs get no verdict:", *map(str, unpaired)]))
     return result
 
 

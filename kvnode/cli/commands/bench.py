@@ -285,12 +285,8 @@ bench = {"": run_command, "sweep": sweep, "compare": compare, "show": show}
 @contextmanager
 def _checking_arguments(args: Args) -> Iterator[None]:
     """Checks the output flags, and treats a ConfigError as a wrong argument."""
-    if global_flags.setting(args, "write_out", "simple") not in (
-        "simple",
-        "table",
-        "json",
-        "markdown",
-    ):
+    write_out = global_flags.setting(args, "write_out", "simple")
+    if write_out not in ("simple", "table", "json", "markdown"):
         raise Fault("kvnode bench writes only a table, json or markdown", EXIT_ARGS)
     _check_output_files(args)
     try:

@@ -30,7 +30,7 @@ class Pair(NamedTuple):
 
 
 class Unpaired(NamedTuple):
-    """Measurements of a target that can't be compared. `reason` is a part of a sentence."""
+    """A case in which a target can't be compared. `reason` is a part of a sentence."""
 
     case: Case
     target: str
@@ -96,13 +96,16 @@ def find_pairs(run: Run) -> tuple[list[Pair], list[Unpaired]]:
             shared = [case for case in own if baseline in case.measurements]
             if own and not shared:
                 unpaired.append(Unpaired(own[0], target, _why_no_baseline(run, baseline)))
+            if not own and any(baseline in case.measurements for case in series):
+                unpaired.append(Unpaired(series[0], target, f"only {baseline} has measured it"))
             for case in shared:
                 if differences := _describe_differences(case, target, baseline):
                     reason = f"its workload differs from that of {baseline} in {differences}"
                     unpaired.append(Unpaired(case, target, reason, workloads_differ=True))
                 else:
                     pairs.append(Pair(case, target, baseline))
-    return pairs, unpaired
+    # The steps of two sweeps all differ in the same way.
+    return pairs, list({str(item): item for item in unpaired}.values())
 
 
 def _why_no_baseline(run: Run, baseline: str) -> str:

@@ -194,7 +194,7 @@ def judge_step(objectives: Sequence[Objective], case: Case, target: str) -> tupl
 
 
 def _applicable(objectives: Iterable[Objective], case: Case, target: str) -> list[Objective]:
-    measured = case.measurements[target][0].operations
+    measured = case.measurements[target][0].operations if target in case.measurements else {}
     return [objective for objective in objectives if objective.operation in measured]
 
 
@@ -297,7 +297,8 @@ def _check_relative(objective: Objective, pair: Pair, confidence: float) -> _Out
     interval = found.interval(confidence)
     verdict = _decide(objective, *interval)
     has_spread = isfinite(found.error)
-    finding = f"{describe_ratio(found.ratio, interval if has_spread else None)} {pair.baseline}"
+    ratio = describe_ratio(found.ratio, interval if has_spread else None)
+    finding = f"{ratio} that of {pair.baseline}"
     rounds = None
     if verdict == Verdict.INCONCLUSIVE:
         if not has_spread:

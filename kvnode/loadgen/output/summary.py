@@ -169,7 +169,8 @@ def _ratios_table(assessment: Assessment) -> TextTable:
         if pair.case is case
     ]
     head = ["", "targets", *map(_name_measure, measures)]
-    return TextTable(f"Ratios, with {_describe_confidence(assessment)}", head, rows, labels=2)
+    title = f"Ratios, with {100 * assessment.confidence:.4g}% confidence intervals"
+    return TextTable(title, head, rows, labels=2)
 
 
 def _ratio_cell(ratio: Ratio) -> str:
@@ -178,10 +179,6 @@ def _ratio_cell(ratio: Ratio) -> str:
 
 def _name_measure(measure: str) -> str:
     return "throughput" if measure == "rate" else measure
-
-
-def _describe_confidence(assessment: Assessment) -> str:
-    return f"{100 * assessment.confidence:.4g}% confidence intervals"
 
 
 def _clients_cell(run: Run, case: Case, target: str, name: str) -> str:
@@ -412,7 +409,8 @@ def _describe_ratios(assessment: Assessment, pair: Pair) -> str:
         return ""
     parts = [f"{_ratio_cell(ratio)} the {_name_measure(ratio.measure)}" for ratio in shown]
     level = assessment.run.level(pair.case)
-    text = f"{pair.target} had {' and '.join(parts)} of {pair.baseline}"
+    listed = " and ".join(filter(None, [", ".join(parts[:-1]), parts[-1]]))
+    text = f"{pair.target} had {listed} of {pair.baseline}"
     text += f" with {describe_clients(level)}" if level else ""
     text += ", at the same rate." if kept_up else "."
     if not any(ratio.interval for ratio in shown):

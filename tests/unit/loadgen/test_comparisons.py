@@ -65,6 +65,19 @@ def test_a_target_without_a_baseline_does_not_pass() -> None:
         compare(old, load_test(c=FAST), slo=SLO)
 
 
+def test_a_workload_that_only_the_baseline_has_is_named() -> None:
+    cases = [Case(replace(PUT, name=name), {"a": FAST}) for name in ("put", "other")]
+    result = compare(LoadTest(Run(targets={"a": ""}, cases=cases)), load_test(a=FAST), slo=SLO)
+    assert result.verdict == "passed" and "other on run 2 was not compared" in result.markdown()
+
+
+def test_a_difference_between_sweeps_is_named_once() -> None:
+    new = sweep_of({10: 100, 20: 100})
+    for case in new.assessment.run.cases:
+        case.workload.conns = 9
+    assert compare(sweep_of({10: 100, 20: 100}), new).markdown().count("conns (9 instead") == 1
+
+
 def test_sweeps_are_compared_at_the_loads_that_they_share() -> None:
     old = sweep_of({10: 100, 20: 100, 30: 100})
     result = compare(old, sweep_of({10: 100, 20: 200, 15: 900}), slo=SLO)
@@ -100,7 +113,7 @@ def test_different_workloads_get_no_ratio_and_no_verdict(changes: dict, named: s
     result = compare(*runs)
     assert result.verdict is None and not result.ratios
     assert named in result.markdown() and "×" not in result.markdown()
-    assert named in json.loads(result.json())["not_compared"][0]
+    assert named in json.loads(result.json())["not_compared"][-1]
 
 
 def test_the_seed_makes_no_other_workload() -> None:
