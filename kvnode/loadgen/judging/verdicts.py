@@ -36,6 +36,7 @@ FALSE_ALARM_PART = 0.05
 TAIL_SAMPLES_MIN = 5
 """A percentile needs this many samples above it, so p99 needs 500 in all."""
 RATE_SAMPLES_MIN = 10
+RATIO_SHOWN_MAX = 100
 ROUNDS_ADVISED = 6
 """For a run with a single round, whose noise is unknown."""
 
@@ -143,7 +144,11 @@ class _Shortage(NamedTuple):
 
 def describe_ratio(value: float, interval: tuple[float, float] | None) -> str:
     """Returns text such as "1.2 × [1.1-1.31]"."""
-    return f"{figure(value)} ×" + (" [{}-{}]".format(*map(figure, interval)) if interval else "")
+    if not interval:
+        return f"{figure(value)} ×"
+    low, high = interval
+    says_nothing = low < 1 / RATIO_SHOWN_MAX and high > RATIO_SHOWN_MAX
+    return f"{figure(value)} × [{'any ratio' if says_nothing else f'{figure(low)}-{figure(high)}'}]"
 
 
 def assess(run: Run) -> Assessment:

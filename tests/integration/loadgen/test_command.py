@@ -136,7 +136,7 @@ def test_targets_alternate_and_runs_can_be_compared(
     old, new = tmp_path / "old.json", tmp_path / "new.json"
     said = bench(f"put {SMALL} {both(node)} --slo p50<1h --save {old}")
     assert re.findall(r"(?m)^(.): put, 100 clients$", said) == list("abbaab")
-    assert re.search(r"b / a +[\d.]+ × \[[\d.e-]+-[\d.,]+\]", said)
+    assert re.search(r"b / a +[\d.]+ × \[", said)
     said = bench(
         f"put {SMALL} --val-size 9 --target b={node.address} --slo p50<1us --save {new}", 1
     )

@@ -138,6 +138,7 @@ def test_compactions_that_were_left_out_are_a_difference() -> None:
         (500, SLOW, r"2\.45 × \[.*\] the p99 of a, at the same rate\.", "throughput|Noise"),
         (500, rounds(245, 245, 245, count=250), r"0\.5 × .* the throughput", "same rate|Noise"),
         (0, SLOW, "Noise could explain the difference in the throughput\\.", "same rate"),
+        (0, rounds(30, 3000), r"\[any ratio\] the p99", "e-0"),
         (0, SLOW[:1], "A single round does not show the noise", r"\["),
         (0, rounds(245, 245, 245, count=9), "the p50", "the p99"),
     ],
