@@ -167,7 +167,10 @@ def scenario(c: Ctl) -> list[object]:
     c.learn()
     results.append(sorted(c.plain(line) for line in added[-1].out))
     record("member", "list")
-    record("member", "promote", "{new}")
+    refusal = c("member", "promote", "{new}")  # kvnode's command adds the cause to etcd's text
+    results.append(
+        refusal._replace(error=refusal.error.removesuffix(": member <new> does not respond"))
+    )
     record("member", "promote", "{n0}")
     record("member", "promote", UNKNOWN)
     # etcd derives the id from the URLs and the time in seconds. Within the same second, it reports
