@@ -138,6 +138,9 @@ bench-costs: setup ## search for requests that stall a node
 bench-imports: setup ## the importer's CPU time, against a minimal script
 	@$(PY) -m bench.imports $(ARGS)
 
+bench-gate: setup ## count the right and wrong verdicts of a relative objective
+	@$(PY) -m bench.gate $(ARGS)
+
 bench-storm: setup ## connection storms and bursts, against etcd
 	@$(PY) -m bench.storm $(ARGS)
 
@@ -185,6 +188,6 @@ release: ## build the release tarball in dist/
 
 .PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 \
   bench bench-large bench-publish bench-core bench-costs bench-storm bench-network bench-stores \
-  sim sim-many sim-bugs sim-coverage fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs \
+  bench-gate sim sim-many sim-bugs sim-coverage fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs \
   docs-serve test-full test-upstream help bench-first-run bench-instructions lint wheel release \
   data-rewrite peers clean bench-planned bench-imports bench-wide

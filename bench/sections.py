@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
 
-from bench.harness.rows import CPU_SUFFIX, Row
+from bench.harness.rows import CPU_SUFFIX, Row, ratios, spread
 from bench.planned import figures as planned
 from bench.summary import PAGE_TABLES, README_TABLE, Key, Table
 from bench.wide import page as wide
-from kvnode.loadgen.output.summary import figure, ratios, spread
+from kvnode.loadgen.results import figure
 
 Rows = Mapping[Key, Row]
 

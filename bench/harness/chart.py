@@ -11,7 +11,8 @@ from math import ceil
 from statistics import median
 
 from bench.harness.rows import Row
-from kvnode.loadgen.output.summary import PRODUCT_COLOURS, figure
+from kvnode.loadgen.output.summary import PRODUCT_COLOURS
+from kvnode.loadgen.results import figure
 
 COLUMNS = 2
 WIDTH, HEIGHT = 400, 230  # pixels of a panel

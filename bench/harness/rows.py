@@ -5,7 +5,7 @@ A measurement is a function that takes `Options` and yields rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from math import isfinite
 from pathlib import Path
@@ -15,7 +15,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from bench.harness.network import Distance
-from kvnode.loadgen.output.summary import ratios, spread
+from kvnode.loadgen.results import figure
 
 ROOT = Path(__file__).resolve().parents[2]
 FULL_KEYS = 1_000_000
@@ -88,6 +88,20 @@ class Row(msgspec.Struct):
             "; ".join(remarks),
         )
         return f"| {' | '.join(cells)} |"
+
+
+def ratios(values: Iterable[float], baseline: Iterable[float]) -> list[float]:
+    """Divides round by round."""
+    pairs = zip(values, baseline, strict=False)
+    return [value / base for value, base in pairs if base > 0 and isfinite(value)]
+
+
+def spread(values: Sequence[float], unit: str = "") -> str:
+    """Formats the median, and the range if there are several values."""
+    if not values:
+        return "-"
+    text = f"{figure(median(values))} {unit}".rstrip()
+    return f"{text} [{figure(min(values))}-{figure(max(values))}]" if len(values) > 1 else text
 
 
 def kvnode_row(

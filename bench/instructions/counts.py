@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import PurePath
 
-from kvnode.loadgen.output.summary import figure
+from kvnode.loadgen.results import figure
 
 LIBRARY = "lockstep.so"
 RATIO_MAX = 1.02

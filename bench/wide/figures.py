@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from bench.harness.rows import Row
 from bench.wide.comparison import Comparison, Cost
-from kvnode.loadgen.output.summary import figure
+from kvnode.loadgen.results import figure
 
 GROUPS = "wide", "wide_secure"
 TITLES = dict(

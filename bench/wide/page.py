@@ -10,9 +10,8 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from bench.harness.rows import Row
+from bench.harness.rows import Row, spread
 from bench.wide.figures import CPU, GROUPS
-from kvnode.loadgen.output.summary import spread
 
 CAUSES = {
     r"^Short command": "the start of Python",

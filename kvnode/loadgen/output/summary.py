@@ -11,7 +11,7 @@ from __future__ import annotations
 import itertools
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from math import inf, isfinite, nan
+from math import inf, nan
 from typing import NamedTuple
 
 import numpy as np
@@ -66,20 +66,6 @@ class Statement(NamedTuple):
 
     text: str
     is_warning: bool
-
-
-def spread(values: Sequence[float], unit: str = "") -> str:
-    """Formats the median, and the range if there are several values."""
-    if not values:
-        return "-"
-    text = f"{figure(float(np.median(values)))} {unit}".rstrip()
-    return f"{text} [{figure(min(values))}-{figure(max(values))}]" if len(values) > 1 else text
-
-
-def ratios(values: Iterable[float], baseline: Iterable[float]) -> list[float]:
-    """Divides round by round."""
-    pairs = zip(values, baseline, strict=False)
-    return [value / base for value, base in pairs if base > 0 and isfinite(value)]
 
 
 def _objectives(run: Run) -> list[Objective]:

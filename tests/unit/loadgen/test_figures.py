@@ -20,9 +20,7 @@ from kvnode.loadgen.output.summary import (
     conclusions,
     headlines,
     notes,
-    ratios,
     shared_settings,
-    spread,
     tables,
 )
 from kvnode.loadgen.output.terminal import print_run
@@ -220,10 +218,6 @@ def test_the_legend_names_the_errors_of_a_target_once() -> None:
     rates, _ = _over_time(Case(PUT, {"a": rounds, "b": rounds}), {"a": "red", "b": "blue"})
     legend = [trace.name for trace in rates.data if trace.showlegend is not False]
     assert legend == ["a", "errors of a", "b", "errors of b"]
-
-
-def test_ratios_come_with_their_spread() -> None:
-    assert spread(ratios([20, 700, 60], [10, 100, 10])) == "6 [2-7]"
 
 
 @pytest.mark.parametrize("capacity", [0, 1, 7, 999, 1000, 23_456, 50_000])
