@@ -63,7 +63,7 @@ class Export(Protocol):
     def cancel(self) -> None: ...
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)  # a frozen one takes five times as long to create
 class MemberStatus:
     """The state of this member, for Status, the probes and the metrics."""
 
@@ -102,11 +102,11 @@ class MemberStatus:
 
 def describe_stalls(silences: Mapping[str, float], seconds_max: float) -> str:
     """Return a text that names the processes that have been silent for too long, or ""."""
-    return "; ".join(
-        f"the process {title} has made {NO_PROGRESS} for {seconds:.0f} s"
-        for title, seconds in silences.items()
-        if seconds > seconds_max
-    )
+    stalls = []
+    for title, seconds in silences.items():
+        if seconds > seconds_max:
+            stalls.append(f"the process {title} has made {NO_PROGRESS} for {seconds:.0f} s")
+    return "; ".join(stalls)
 
 
 class Caller(ABC):

@@ -145,13 +145,18 @@ class Heartbeats:
 
     def silence(self, title: str) -> float:
         """Returns the seconds for which a process has made no progress."""
-        ran_at = self._ran_at(title)  # first, so that it is not later than the clock
-        return self.clock_us() / 1e6 - ran_at + self._get(title, _BLOCKED)
+        # Each probe asks this for every process, so it avoids the calls of `_get`.
+        get, record = self.counters.get, self.records[title]
+        # The counters come first, so that they are not later than the clock.
+        ran_at_us = max(get(record + _HEARTBEAT), get(record + _ACTIVITY))
+        return (self.clock_us() - ran_at_us + get(record + _BLOCKED)) / 1e6
 
     def silences(self) -> dict[str, float]:
         """Returns the `silence` of each process that is reported (invariant 1)."""
         return {
-            title: self.silence(title) for title in self.records if self._get(title, _HEARTBEAT)
+            title: self.silence(title)
+            for title, record in self.records.items()
+            if self.counters.get(record + _HEARTBEAT)
         }
 
     def is_any_overdue(self) -> bool:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import lru_cache
-from typing import NamedTuple
 
 from kvnode._core.lease.owners import lease_counts
 from kvnode._core.mvcc.meta_values import last_backup_ms
@@ -58,7 +57,7 @@ from kvnode.server.gateway.requests.watch_service import WatchService
 from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import ProcessContext
 from kvnode.state.members import MemberTable
-from kvnode.state.quota import ALARM_CORRUPT, Alarm, decode_alarms
+from kvnode.state.quota import ALARM_CORRUPT, decode_alarms
 from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, DiskSpace
 from kvnode.storage.quarantine import read_quarantine
 
@@ -66,17 +65,6 @@ LEASE_OWNERS_MAX = 2000  # in a report of the load
 
 _decode_member_table = lru_cache(1)(MemberTable.decode)
 """Each probe reads the table, but it rarely changes, and decoding it costs more than the rest."""
-
-
-class _DatabaseStatus(NamedTuple):
-    """The part of `MemberStatus` that is stored in the database."""
-
-    file_bytes: int = 0
-    used_bytes: int = 0
-    alarms: tuple[Alarm, ...] = ()
-    member_table: bytes = b""
-    downgrade: str = ""
-    backup_ms: int | None = None
 
 
 class LocalMember:
@@ -179,34 +167,36 @@ class LocalMember:
             for (user, address), count in lease_counts(reader, LEASE_OWNERS_MAX).items()
         }
 
-    def _database_status(self) -> _DatabaseStatus:
-        view = self.view
-        if view.store is None:
-            return _DatabaseStatus()
-        with view.begin_read() as txn:
-            used_bytes = txn.used_bytes()  # this includes the memtables
-            pages = view.store.base.info()["last_page"] + 1
-            return _DatabaseStatus(
-                file_bytes=max(used_bytes, pages * view.store.base.page_bytes),
-                used_bytes=used_bytes,
-                alarms=tuple(decode_alarms(txn.get(TREE_META, b"alarms"))),
-                member_table=txn.get(TREE_META, b"members") or b"",
-                downgrade=(txn.get(TREE_META, b"downgrade") or b"").decode(),
-                backup_ms=last_backup_ms(txn),
-            )
+    def _add_stored_status(self, status: MemberStatus) -> None:
+        """Fill in the fields that the database has."""
+        with self.view.begin_read() as txn:
+            assert self.view.store is not None
+            file = self.view.store.base
+            status.db_used_bytes = txn.used_bytes()  # this includes the memtables
+            file_bytes = (file.info()["last_page"] + 1) * file.page_bytes
+            status.db_bytes = max(status.db_used_bytes, file_bytes)
+            status.downgrade = (txn.get(TREE_META, b"downgrade") or b"").decode()
+            status.backup_ms = last_backup_ms(txn)
+            member_table = _decode_member_table(txn.get(TREE_META, b"members") or b"")
+            status.format = member_table.format or status.format
+            for member, kind, automatic in decode_alarms(txn.get(TREE_META, b"alarms")):
+                status.alarms += ((kind, member),)
+                if kind == ALARM_CORRUPT and automatic and member != self.member_id:
+                    status.quarantined_peers |= {member}
 
-    def _storage_warnings(self) -> list[str]:
-        counters = self.counters
+    def _warnings(self, status: MemberStatus) -> tuple[str, ...]:
         warnings = []
-        if corruption := counters.get(CORRUPTION):
+        if corruption := self.counters.get(CORRUPTION):
             warnings.append(f"{CORRUPTION_WARNING} {corruption} times: see the server log")
-        if counters.get(WAL_DISK_PRESSURE):
+        if status.disk_full and self.counters.get(WAL_DISK_PRESSURE):
             warnings.append(DiskSpace(self.context.layout.wal).text())
-        elif counters.get(DB_DISK_PRESSURE):
+        elif status.disk_full:
             warnings.append(DATABASE_FULL_TEXT)
-        elif counters.get(QUORUM_DISK_PRESSURE):
+        elif status.quorum_full:
             warnings.append(QUORUM_FULL_TEXT)
-        return warnings
+        if stalled := describe_stalls(status.silences, STALLED_SECONDS):
+            warnings.append(stalled)
+        return tuple(warnings)
 
     def _quarantine_reason(self) -> str:
         if self.counters.get(QUARANTINE):
@@ -218,41 +208,27 @@ class LocalMember:
 
     def status(self) -> MemberStatus:
         counters = self.counters
-        if quarantine := self._quarantine_reason():
-            stored = _DatabaseStatus(
-                alarms=(Alarm(self.member_id, ALARM_CORRUPT, automatic=False),)
-            )
-        else:
-            stored = self._database_status()
-        quarantined = frozenset(
-            alarm.member
-            for alarm in stored.alarms
-            if alarm.kind == ALARM_CORRUPT and alarm.automatic
-        )
-        warnings = self._storage_warnings()
-        silences = self.context.heartbeats.silences()
-        if stalled := describe_stalls(silences, STALLED_SECONDS):
-            warnings.append(stalled)
-        return MemberStatus(
-            db_bytes=stored.file_bytes,
-            db_used_bytes=stored.used_bytes,
+        status = MemberStatus(
+            db_bytes=0,
+            db_used_bytes=0,
             quota_bytes=self.context.config.quota_backend_bytes,
             leader=self.cluster.leader(),
-            learner=self.cluster.is_learner and not self.availability.expects_promotion,
             committed_index=counters.get(COMMIT) & ~SOLE,
             applied_index=counters.get(APPLIED),
             term=counters.get(TERM),
-            alarms=tuple((alarm.kind, alarm.member) for alarm in stored.alarms),
-            warnings=tuple(warnings),
             disk_full=bool(counters.get(WAL_DISK_PRESSURE) or counters.get(DB_DISK_PRESSURE)),
             quorum_full=bool(counters.get(QUORUM_DISK_PRESSURE)),
-            quarantine=quarantine,
-            quarantined_peers=quarantined - {self.member_id},
-            downgrade=stored.downgrade,
-            backup_ms=stored.backup_ms,
-            format=_decode_member_table(stored.member_table).format or self.cluster.format,
-            silences=silences,
+            learner=self.cluster.is_learner and not self.availability.expects_promotion,
+            quarantine=self._quarantine_reason(),
+            format=self.cluster.format,
+            silences=self.context.heartbeats.silences(),
         )
+        status.warnings = self._warnings(status)
+        if status.quarantine:
+            status.alarms = ((ALARM_CORRUPT, self.member_id),)
+        elif self.view.store is not None:
+            self._add_stored_status(status)
+        return status
 
     def log_call(self, message: str, caller: Caller, details: Mapping[str, object]) -> None:
         self.request_log.write_now(message, caller.client, details)
