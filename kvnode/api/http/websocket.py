@@ -114,15 +114,17 @@ class WebSocket(Exchange, asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.silent_intervals = 0
-        if not self.unparsed:
-            self._parse_soon()
         self.unparsed += data
-        self.transport.pause_reading()
         self._charge()
         self.holder.accounts.maybe_measure()
         if self.holder.over_limit:
             refusals.report_ended_client(refusals.NO_MEMORY, self.holder.remote)
             self.transport.abort()
+        elif len(self.unparsed) == len(data):  # otherwise `_parse` is scheduled already
+            if len(data) <= STEP_BYTES:
+                self._parse()
+            else:
+                self._parse_soon()
 
     def pause_writing(self) -> None:
         self.has_room = False
@@ -187,6 +189,7 @@ class WebSocket(Exchange, asyncio.Protocol):
     # --- frames ---------------------------------------------------------------------------------
 
     def _parse_soon(self) -> None:
+        self.transport.pause_reading()
         self.loop.call_soon(connection_errors.guarded(self._parse, self.transport.abort))
 
     def _parse(self) -> None:
@@ -213,14 +216,15 @@ class WebSocket(Exchange, asyncio.Protocol):
             if self.messages:
                 self.on_input()
             self._flush()
-        self._maybe_resume_reading()
+        self._control_reading()
 
-    def _maybe_resume_reading(self) -> None:
-        """Continue reading, unless the parser or the application lags, or memory is short."""
-        if self.unparsed or self.queued_bytes > limits.HTTP_AHEAD_BYTES_MAX:
-            return
-        is_small = self._input_bytes <= limits.HTTP_AHEAD_BYTES_MAX
-        if is_small or not self.holder.wait_if_congested(self._resume_reading):
+    def _control_reading(self) -> None:
+        """Pause reading while the parser or the application lags, or memory is short."""
+        is_lagging = self.unparsed or self.queued_bytes > limits.HTTP_AHEAD_BYTES_MAX
+        is_large = self._input_bytes > limits.HTTP_AHEAD_BYTES_MAX
+        if is_lagging or (is_large and self.holder.wait_if_congested(self._resume_reading)):
+            self.transport.pause_reading()
+        else:
             self._resume_reading()
 
     def _on_frame(self, frame: Frame) -> None:
@@ -266,7 +270,7 @@ class WebSocket(Exchange, asyncio.Protocol):
         self._charge()
         self.holder.message_done()
         if not self.messages:
-            self._maybe_resume_reading()
+            self._control_reading()
         return message + b"\n"
 
     def is_writable(self) -> bool:
