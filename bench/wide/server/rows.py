@@ -76,8 +76,7 @@ def comparisons(data: Dataset, seconds: float) -> Iterator[Comparison]:
 
     for path, text in (PAGES | SINGLE_CHECKS).items():
         clients = ONE_AND_MANY if path in PAGES else ONE
-        auth = False if path == "/members" else None  # it takes no token
-        page = Operation(path, (), partial(_page, path, text), clients, auth=auth)
+        page = Operation(path, (), partial(_page, path, text), clients)
         yield from rows("HTTP", Json, page)
     for operation in operations(data):
         rpcs = [rpc_named(rpc) for rpc in operation.rpcs]

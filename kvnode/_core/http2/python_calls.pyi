@@ -42,6 +42,7 @@ class LocalClient:
 
 class LocalCall(LocalClient):
     done: Final[bool]
+    is_finished: Final[bool]
     peer: Final[SocketAddress]
     def __init__(
         self,

@@ -278,6 +278,11 @@ cdef class LocalCall(LocalClient):
         self.peer = peer
         self.holder = AccountHolder(accounts, self.evict)
 
+    @property
+    def is_finished(self) -> bool:
+        """Whether its method has ended it. Unless it is paused, the current flush calls on_end."""
+        return self.streams.find(self.call) == NULL
+
     def send(self, bytes message not None) -> None:
         """Sends one request message."""
         cdef Stream *stream = self.streams.find(self.call)

@@ -16,20 +16,12 @@ Invariants:
 
 import re
 
-from libc.stdint cimport int64_t, uint8_t
+from libc.stdint cimport uint8_t
 
 from kvnode._core.bytes.buf cimport kv_rd, kv_rd_init, kv_rd_left
 
 from kvnode.base.errors import PeerError
 from kvnode.base.limits import HTTP_HEADER_BYTES_MAX, HTTP_HEADER_LINES_MAX
-
-cdef enum Stage:
-    HEAD
-    FIXED_BODY  # it has a Content-Length
-    CHUNK_SIZE
-    CHUNK_DATA
-    CHUNK_END
-    TRAILERS
 
 cdef enum:
     TOKEN = 1  # a method, or a header's name
@@ -145,23 +137,14 @@ cdef bytes without_origin(bytes target):
 cdef class RequestHead:
     """A checked head. Creating it from its `text` raises HttpError."""
 
-    cdef readonly str method
-    cdef readonly bytes target  # path and query
-    cdef readonly dict headers
-    cdef readonly bint is_http10
-    cdef readonly bint is_chunked
-    cdef readonly int64_t content_length  # 0 if the body is chunked
-    cdef readonly bint keep_alive
-    cdef readonly bint wants_websocket
-    cdef readonly bint awaits_continue  # the client sends the body only after `100 Continue`
-
     def __cinit__(self, bytes text not None):
         cdef kv_rd reader
         kv_rd_init(&reader, <char *> text, len(text))
         method = read_run(&reader, TOKEN)
         target = read_run(&reader, VISIBLE) if skip(&reader, c" ") else b""
         version = read_run(&reader, VISIBLE) if skip(&reader, c" ") else b""
-        if not (method and target and match_version(version) and skip_line_end(&reader)):
+        has_version = version == b"HTTP/1.1" or match_version(version)
+        if not (method and target and has_version and skip_line_end(&reader)):
             raise HttpError(400, "malformed request line")
         self.method = method.decode()
         self.headers = read_headers(&reader)
@@ -208,11 +191,6 @@ cdef class RequestHead:
 cdef class RequestParser:
     """Call `read_head`, and then `read_body` while `in_body`. Both raise HttpError."""
 
-    cdef bytearray input
-    cdef Py_ssize_t searched  # this much of `input` has no end of the current line or head
-    cdef Stage stage
-    cdef int64_t bytes_left  # of the body or its current chunk
-
     def __cinit__(self):
         self.input = bytearray()
 
@@ -224,10 +202,10 @@ cdef class RequestParser:
     def in_body(self) -> bool:
         return self.stage != HEAD
 
-    def feed(self, data) -> None:
+    cpdef feed(self, data):
         self.input += data
 
-    def read_head(self) -> RequestHead | None:
+    cpdef RequestHead read_head(self):
         """Returns the next request's head, or None if it has not arrived yet."""
         if self.input and self.input[0] in b"\r\n":  # old clients send a blank line after a body
             self.take(_LINE_BREAKS.match(self.input).end())
@@ -241,7 +219,7 @@ cdef class RequestParser:
         self.stage = CHUNK_SIZE if head.is_chunked else FIXED_BODY if self.bytes_left else HEAD
         return head
 
-    def read_body(self) -> bytes:
+    cpdef bytes read_body(self):
         """Returns the part of the body that has arrived since the last call."""
         cdef list parts = []
         while self.input and self.stage != HEAD:

@@ -6,7 +6,7 @@
 | `GET /health`, `/livez`, `/readyz` | see `probes` |
 | `GET /version` | `{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}` |
 | `/metrics`, with any method | see `metrics` |
-| `GET /members` | the members, in the format of etcd's peer port |
+| `GET /members` | the members, in the format of etcd's peer port; authorized as MemberList |
 | `GET /debug/vars` | the command line, descriptor limit, memory and Raft state |
 
 --listen-metrics-urls serve the same, except for the JSON gateway and /debug/vars.
@@ -24,12 +24,10 @@ only the health checks and /version.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import posixpath
 import resource
-from contextlib import suppress
-from pathlib import Path
+from contextlib import closing, suppress
 from urllib.parse import quote
 
 from kvnode.api.calls import spawn
@@ -43,18 +41,15 @@ from kvnode.api.http.exchange import (
     Steps,
     text_response,
 )
-from kvnode.api.http.json_call import DEADLINE_TEXT
-from kvnode.api.http.json_gateway import PATHS, JsonGateway
+from kvnode.api.http.json_call import JsonCall
+from kvnode.api.http.json_gateway import HTTP_STATUS, PATHS, JsonGateway
 from kvnode.api.http.origins import OriginPolicy
 from kvnode.api.http.probes import probe_pages
 from kvnode.api.http.site import Site
-from kvnode.api.local_calls import invoke
-from kvnode.base.codes import Grpc
 from kvnode.base.limits import KIB
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION, ETCD_VERSION
 from kvnode.proto import rpc_pb2 as rpcpb
 
-_MEMBERS_SECONDS = 5.0
 _METRICS = (b"content-type", b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores")
 _REBINDING = """
 etcd received your request, but the Host header was unrecognized.
@@ -77,21 +72,23 @@ _json = json.JSONEncoder(separators=(",", ":")).encode
 class Application:
     def __init__(self, site: Site, metrics_only: bool = False) -> None:
         self.site = site
-        self.config = site.config
-        self.origins = OriginPolicy(self.config)
+        self.hosts = site.config.host_whitelist or ("*",)
+        self.origins = OriginPolicy(site.config)
         self.public_pages = probe_pages(site) | {"/version": self.version}
         self.pages = self.public_pages | {"/metrics": self.metrics, "/members": self.members}
         if not metrics_only:
             self.pages["/debug/vars"] = self.variables
-        has_json = self.config.enable_grpc_gateway and not metrics_only
+        has_json = site.config.enable_grpc_gateway and not metrics_only
         self.json_gateway = JsonGateway(site) if has_json else None
 
-    def __call__(self, exchange: Exchange) -> Steps[None]:
+    def start(self, exchange: Exchange) -> Steps[None]:
+        """Return the steps that serve an exchange."""
         request = exchange.request
         if request.path.startswith("/v3beta/"):
             request.path = request.path.replace("/v3beta/", "/v3/", 1)
         exchange.add_headers(self.origins.cors_headers(request, request.path in self.public_pages))
-        exchange.holder.set_name(request.headers.get(b"user-agent", b""))
+        if user_agent := request.headers.get(b"user-agent"):
+            exchange.holder.set_name(user_agent)
         target = self.route(request)
         if isinstance(target, JsonGateway):
             return target.serve(exchange)
@@ -126,8 +123,7 @@ class Application:
         return self.pages[path]
 
     def _host_allowed(self, request: Request) -> bool:
-        hosts = self.config.host_whitelist or ("*",)
-        return request.scheme == "https" or "*" in hosts or _host(request) in hosts
+        return "*" in self.hosts or request.scheme == "https" or _host(request) in self.hosts
 
     def version(self, exchange: Exchange) -> HttpResponse:
         downgrade = self.site.downgrade()
@@ -144,9 +140,11 @@ class Application:
         if why := self.site.why_not_ready():
             return text_response(503, why, cluster)
         try:
-            raw = yield from exchange.wait_for(spawn(self._list_members()))
+            with closing(JsonCall(self.site, exchange)) as call:
+                call.open_with("/etcdserverpb.Cluster/MemberList", b"")
+                raw = (yield from call.receive(may_block=False)) or b""
         except Refused as refused:
-            return text_response(503, refused.text, cluster)
+            return text_response(HTTP_STATUS[refused.status], refused.text, cluster)
         members = []
         for member in rpcpb.MemberListResponse.FromString(raw).members:
             optional = {key: getattr(member, key) for key in ("isLearner", "name", "clientURLs")}
@@ -155,13 +153,6 @@ class Application:
         text = json.dumps(members, separators=(",", ":"), ensure_ascii=False, default=list) + "\n"
         return HttpResponse(200, text.encode(), [JSON, cluster])
 
-    async def _list_members(self) -> bytes:
-        try:
-            async with asyncio.timeout(_MEMBERS_SECONDS):
-                return await invoke(self.site, "/etcdserverpb.Cluster/MemberList", b"")
-        except TimeoutError:
-            raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE_TEXT) from None
-
     def variables(self, exchange: Exchange) -> HttpResponse:
         """Serve /debug/vars in the format of Go's expvar."""
         status = self.site.status()
@@ -169,7 +160,8 @@ class Application:
         peak = 0
         with suppress(OSError):  # a sandbox may forbid it
             peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * KIB
-        _, resident_pages, *_ = Path("/proc/self/statm").read_text().split()
+        with open("/proc/self/statm", "rb", buffering=0) as file:
+            _, resident_pages, *_ = file.read(KIB).split()
         resident = int(resident_pages) * resource.getpagesize()
         descriptors_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         values = {

@@ -23,6 +23,7 @@ cdef class Exchange:
 
     cpdef bytes take(self)
     cpdef bint is_writable(self)
+    cpdef add_headers(self, headers)
     cpdef start(self, status, headers)
     cpdef write(self, bytes data, Py_ssize_t chunk_bytes_left=*)
     cpdef end(self)
@@ -32,4 +33,5 @@ cdef class Exchange:
     cpdef on_input(self)
     cdef _resume(self)
     cpdef _send_head(self, status, list headers)
+    cpdef _on_step_end(self)
     cpdef _on_served(self)

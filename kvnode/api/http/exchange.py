@@ -211,6 +211,7 @@ class Exchange:
             connection_errors.report(error)
             is_waiting = False
         self._is_running = False
+        self._on_step_end()
         if not is_waiting:
             self._steps = self._reader = None  # they refer back, and a cycle would delay freeing
             self.holder.add(-self._charged_bytes)
@@ -219,6 +220,9 @@ class Exchange:
 
     def _send_head(self, status: int, headers: list[Header]) -> None:
         raise NotImplementedError
+
+    def _on_step_end(self) -> None:
+        """Is called whenever the steps have yielded or ended."""
 
     def _on_served(self) -> None:
         """Is called when the steps have ended, also if the response is incomplete."""

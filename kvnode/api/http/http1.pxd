@@ -1,12 +1,14 @@
 """C types for http1.py."""
 
+from kvnode._core.web.http1_parser cimport RequestHead, RequestParser
 from kvnode.api.http.exchange cimport Exchange, Request
 
 cdef class Http1Exchange(Exchange)
 
 cdef class _Connection:
     cdef public object loop, transport, app, connections, body_bytes_max, scheme, user, peer
-    cdef public object holder, parser, timer, stall_timer
+    cdef public object holder, timer, stall_timer
+    cdef public RequestParser parser
     cdef public Http1Exchange exchange
     cdef public bint eof, draining, ended, is_reading
 
@@ -14,14 +16,14 @@ cdef class _Connection:
     cdef _read(self)
     cdef _read_head(self)
     cdef bytes _read_body(self)
-    cdef _on_request(self, head)
+    cdef _on_request(self, RequestHead head)
     cpdef on_responded(self, bint keep_alive)
     cdef _end_exchange(self)
     cdef _cancel_timer(self)
 
 cdef class Http1Exchange(Exchange):
     cdef public _Connection connection
-    cdef public bytes body, unsent_head
+    cdef public bytes body, unsent
     cdef public bint http10, keep_alive, awaits_continue, chunked, in_chunk
 
     cpdef feed(self, bytes data)
@@ -31,4 +33,5 @@ cdef class Http1Exchange(Exchange):
     cpdef write(self, bytes data, Py_ssize_t chunk_bytes_left=*)
     cpdef end(self)
     cdef _send(self, bytes data)
+    cpdef _on_step_end(self)
     cpdef _on_served(self)

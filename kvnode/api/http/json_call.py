@@ -111,8 +111,10 @@ class JsonCall:
         self.responses.append(message)
         self.queued_bytes += len(message)
         self.exchange.charge(COPIES * len(message))
-        if not self.is_stream:
+        if not self.is_stream or self.call is None:
             return  # its status follows at once
+        if self.queued_bytes <= limits.HTTP_QUEUE_BYTES and self.call.is_finished:
+            return  # the same, and so the message and the end share a packet
         self._wake()
         if self.queued_bytes > limits.HTTP_QUEUE_BYTES and self.call is not None:
             self.is_paused = True

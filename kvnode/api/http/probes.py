@@ -50,12 +50,17 @@ _READS = {
 }
 """etcd reads the first of all keys instead. But a Range also counts all keys in its range, whatever
 its limit, which is slow in a large store."""
+_ERRORS: dict[int, str] = {code: text for code, (_, text) in STATUS.items()}
+_TIMEOUT = _ERRORS[Code.TIMEOUT]
 
 
 def probe_pages(site: Site) -> dict[str, PageHandler]:
     pages: dict[str, PageHandler] = {"/health": partial(health, site)}
+    checks: dict[str, list[str]] = {}
     for kind, name in PROBES:
-        pages[f"/{kind}"] = pages[f"/{kind}/{name}"] = partial(run_checks, site)
+        checks.setdefault(kind, []).append(name)
+        pages[f"/{kind}"] = partial(run_checks, site, kind, checks[kind], True)
+        pages[f"/{kind}/{name}"] = partial(run_checks, site, kind, [name], False)
     return pages
 
 
@@ -107,12 +112,12 @@ class Probe:
         if error := self.hung or self.site.why_not_ready():
             self.errors[name] = error
             return
-        self.errors[name] = STATUS[Code.TIMEOUT][1]  # until the response arrives
+        self.errors[name] = _TIMEOUT  # until the response arrives
         self.open_reads += 1
         self.site.read(_READS[serializable], partial(self._on_read, name))
 
     def _on_read(self, name: str, code: int, response: bytes) -> None:
-        _, self.errors[name] = STATUS[Code(code)]
+        self.errors[name] = _ERRORS[code]
         self.open_reads -= 1
         if not self.open_reads:
             self.exchange.wake()
@@ -173,15 +178,16 @@ def health(site: Site, exchange: Exchange) -> Steps[HttpResponse]:
     return HttpResponse(200, b'{"health":"true","reason":""}', [TEXT])
 
 
-def run_checks(site: Site, exchange: Exchange) -> Steps[HttpResponse]:
-    """Serve /livez, /readyz, or the page of a single check, which ignores `?exclude`."""
+def run_checks(
+    site: Site, kind: str, names: list[str], may_exclude: bool, exchange: Exchange
+) -> Steps[HttpResponse]:
+    """Serve /livez or /readyz, or the page of a single check, which ignores `?exclude`."""
     query = _query(exchange)
-    kind, *single = exchange.request.path[1:].split("/")
-    excluded = query.get("exclude", [])
-    names = [name for page, name in PROBES if page == kind and name not in excluded]
+    excluded = query.get("exclude", []) if may_exclude else []
     probe = Probe(site, exchange)
-    for name in single or names:
-        probe.check(kind, name)
+    for name in names:
+        if name not in excluded:
+            probe.check(kind, name)
     report = ""
     for name, error in (yield from probe.wait()).items():
         site.count_probe(kind, name, good=not error)

@@ -58,7 +58,7 @@ class HttpServer:
         from kvnode.api.http import application, http1
 
         self.protocol = http1.Http1Connection
-        return application.Application(self.site, self.metrics_only)
+        return application.Application(self.site, self.metrics_only).start
 
     def on_connection(self, transport: asyncio.Transport, first: bytes) -> None:
         """Take over an HTTP/1.1 connection from which `first` has already been read."""
@@ -69,12 +69,16 @@ class HttpServer:
                 transport.abort()
             elif not transport.is_closing():
                 connection = self.protocol(transport, app, self.site, self.connections)
-                transport.resume_reading()
                 transport.set_protocol(connection)
+                transport.resume_reading()
                 connection.data_received(first)
 
-        transport.pause_reading()
-        self.app.add_done_callback(guarded(on_loaded, transport.abort))
+        start = guarded(on_loaded, transport.abort)
+        if self.app.done():
+            start(self.app)
+        else:
+            transport.pause_reading()
+            self.app.add_done_callback(start)
 
     async def serve_http2(self, call: WebCall) -> None:
         """Respond to a request that arrived over HTTP/2."""

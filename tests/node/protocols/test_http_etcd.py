@@ -21,10 +21,12 @@ from typing import Any
 import grpc
 import pytest
 
+import kvnode
 from kvnode.proto import rpc_pb2 as pb
 from tests.node.protocols.http_comparison import HEADERS, Answer, body_of, plain, wait_for_version
 from tests.support.clients.h2_client import Client
 from tests.support.servers import etcd
+from tests.support.servers.node import Node
 from tests.support.servers.process import free_ports
 
 
@@ -267,6 +269,26 @@ def test_members_page_has_the_format_of_etcds_peer_port(servers: list[int]) -> N
     (member,) = json.loads(raw)
     assert set(member) == {"id", "peerURLs", "name", "clientURLs"}
     assert ask(servers[0], "POST", "/members")[0] == 405
+
+
+def test_members_page_needs_a_login_once_authentication_is_on(tmp_path: Path) -> None:
+    with Node(tmp_path) as node, kvnode.Client(node.endpoint) as client:
+        client.user_add("root", "a password")
+        client.role_add("root")
+        client.user_grant_role("root", "root")
+        client.user_add("ann", "her password")
+        _, _, members = ask(node.port, "GET", "/members")
+        client.auth_enable()
+        token = client.authenticate("ann", "her password").token
+        answers = [
+            ask(node.port, "GET", "/members", headers=headers)
+            for headers in ({"Authorization": token}, {"Authorization": "wrong"}, {})
+        ]
+    assert [(status, body) for status, _, body in answers] == [
+        (200, members),
+        (401, b"etcdserver: invalid auth token\n"),
+        (400, b"etcdserver: user name is empty\n"),
+    ]
 
 
 def test_debug_vars_have_the_same_names_as_in_etcd(servers: list[int]) -> None:

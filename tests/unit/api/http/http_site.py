@@ -35,7 +35,7 @@ class FakeCall:
         self.reply = on_message
         self.end = on_end
         self.got: list[Any] = []
-        self.half_closed = self.cancelled = self.paused = False
+        self.half_closed = self.is_finished = self.cancelled = self.paused = False
         self.timeout: float | None = None
         self.on_got: Callable[[FakeCall, Any], None] | None = None
 

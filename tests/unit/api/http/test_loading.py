@@ -7,14 +7,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.api.http import application
 from kvnode.api.http.server import HttpServer
 
 
 def test_a_failed_import_is_logged_and_does_not_end_the_gateway(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(application, "Application", Mock(side_effect=ImportError("a library")))
+    monkeypatch.setattr(
+        HttpServer, "_import_application", Mock(side_effect=ImportError("a library"))
+    )
 
     async def load() -> object:
         return await HttpServer(Mock()).app

@@ -6,6 +6,7 @@ import asyncio
 import json
 import tracemalloc
 from unittest.mock import Mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -52,6 +53,22 @@ def test_a_message_is_one_chunk(count: int, value_bytes: int) -> None:
             assert await read_chunk(reader) == b'{"result":%s}\n' % json_mapping.encode(response)
         assert json.loads(await read_chunk(reader))["error"]["message"] == "stopped"
         assert await read_chunk(reader) == b""
+        writer.close()
+
+    serve(case)
+
+
+def test_the_last_message_and_the_end_of_a_stream_share_a_write() -> None:
+    async def case(site: FakeSite, served: Served) -> None:
+        raw = response_with(1, 1).SerializeToString()
+        _, writer = await watch(site, served, raw)
+        (connection,), (call,) = served.http.connections, site.calls
+        connection.transport = transport = Mock(wraps=connection.transport)
+        call.is_finished = True
+        call.reply(raw)
+        call.end(0, "")
+        ((data,),) = (write.args for write in transport.write.mock_calls)
+        assert b'{"result":' in data and data.endswith(b"\r\n0\r\n\r\n")
         writer.close()
 
     serve(case)

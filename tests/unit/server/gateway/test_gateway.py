@@ -332,7 +332,9 @@ def test_http_pages_load_after_start_up_and_before_any_request(
 ) -> None:
     """Otherwise either the start or the first /health would wait for the imports."""
     loaded = threading.Event()
-    monkeypatch.setattr("kvnode.api.http.application.Application", lambda *_: loaded.set())
+    monkeypatch.setattr(
+        "kvnode.api.http.server.HttpServer._import_application", lambda _: loaded.set()
+    )
     assert gateway.turns.loop.run_until_complete(asyncio.to_thread(loaded.wait, 20))
 
 
