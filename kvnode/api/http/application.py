@@ -155,7 +155,7 @@ class Application:
 
     def variables(self, exchange: Exchange) -> HttpResponse:
         """Serve /debug/vars in the format of Go's expvar."""
-        status = self.site.status()
+        status = self.site.status(is_brief=True)
         member = self.site.member_id
         peak = 0
         with suppress(OSError):  # a sandbox may forbid it

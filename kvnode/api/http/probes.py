@@ -96,10 +96,10 @@ class Probe:
     def __init__(self, site: Site, exchange: Exchange) -> None:
         self.site = site
         self.exchange = exchange
-        self.status = site.status()
+        self.status = site.status(is_brief=True)
         self.hung = self.stalled = ""
         """The error texts for invariants 3 and 4."""
-        if max(self.status.silences.values(), default=0) > STALLED_SECONDS:
+        if describe_stalls(self.status.silences, STALLED_SECONDS):
             self.hung = describe_stalls(self.status.silences, HUNG_SECONDS)
             self.stalled = describe_stalled_gateways(self.status)
         self.errors: dict[str, str] = {}

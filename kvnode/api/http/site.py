@@ -25,7 +25,8 @@ class Site(LocalServices, Protocol):
 
     def auth_enabled(self) -> bool: ...
 
-    def status(self) -> MemberStatus: ...
+    def status(self, is_brief: bool = False) -> MemberStatus:
+        """A brief one lacks the warnings, and has only the alarms of what the database stores."""
 
     def downgrade(self) -> str:
         """Return the version that the cluster is downgraded to, or ""."""

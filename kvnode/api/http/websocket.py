@@ -40,13 +40,16 @@ FRAMING_BYTES = 14
 MESSAGE_BYTES = 64
 """The memory that a queued message takes besides its content."""
 
+# Looking these up for each message would be slow.
+_OPEN, _TEXT, _BINARY = State.OPEN, Opcode.TEXT, Opcode.BINARY
+
 # The library logs each connection without a limit, and at debug level also its tokens and
 # passwords. This module reports the errors itself.
 _silent = logging.getLogger(__name__)
 _silent.disabled = True
 
 
-class WebSocket(Exchange, asyncio.Protocol):
+class WebSocket(Exchange):
     """A connection whose `transport` is paused. It is in `connections` while it is open."""
 
     responding = False
@@ -60,7 +63,7 @@ class WebSocket(Exchange, asyncio.Protocol):
         holder: AccountHolder,
         connections: set[Any],
     ) -> None:
-        super().__init__(request, holder)
+        Exchange.__init__(self, request, holder)
         self.loop = asyncio.get_running_loop()
         self.transport = transport
         self.connections = connections
@@ -100,7 +103,7 @@ class WebSocket(Exchange, asyncio.Protocol):
 
     def shutdown(self) -> None:
         """Close the connection, because the gateway is stopping."""
-        if self.protocol.state is State.OPEN:
+        if self.protocol.state is _OPEN:
             self._fail(CloseCode.SERVICE_RESTART)
         self._close()
 
@@ -126,6 +129,9 @@ class WebSocket(Exchange, asyncio.Protocol):
             else:
                 self._parse_soon()
 
+    def eof_received(self) -> bool:
+        return False  # the transport closes
+
     def pause_writing(self) -> None:
         self.has_room = False
 
@@ -139,13 +145,12 @@ class WebSocket(Exchange, asyncio.Protocol):
         if not self.transport.is_closing():
             self.transport.resume_reading()
 
-    @property
     def _input_bytes(self) -> int:
         return len(self.unparsed) + self.parser_bytes + len(self.fragments) + self.queued_bytes
 
     def _charge(self) -> None:
         if not self.transport.is_closing():
-            self.holder.set_buffered(self._input_bytes + self.transport.get_write_buffer_size())
+            self.holder.set_buffered(self._input_bytes() + self.transport.get_write_buffer_size())
 
     def _flush(self) -> None:
         """Write the library's output, and close the connection if that was its last."""
@@ -172,7 +177,7 @@ class WebSocket(Exchange, asyncio.Protocol):
         slow.
         """
         unsent = self.transport.get_write_buffer_size()
-        is_open = self.protocol.state is State.OPEN
+        is_open = self.protocol.state is _OPEN
         keeps_up = unsent < unsent_before or (is_open and not unsent)
         self.silent_intervals = 0 if keeps_up else self.silent_intervals + 1
         if self.silent_intervals > (STALL_INTERVALS if is_open else 1):
@@ -221,7 +226,7 @@ class WebSocket(Exchange, asyncio.Protocol):
     def _control_reading(self) -> None:
         """Pause reading while the parser or the application lags, or memory is short."""
         is_lagging = self.unparsed or self.queued_bytes > limits.HTTP_AHEAD_BYTES_MAX
-        is_large = self._input_bytes > limits.HTTP_AHEAD_BYTES_MAX
+        is_large = self._input_bytes() > limits.HTTP_AHEAD_BYTES_MAX
         if is_lagging or (is_large and self.holder.wait_if_congested(self._resume_reading)):
             self.transport.pause_reading()
         else:
@@ -230,8 +235,8 @@ class WebSocket(Exchange, asyncio.Protocol):
     def _on_frame(self, frame: Frame) -> None:
         """Collect a message. The library answers pings and close frames itself."""
         self.parser_bytes = max(self.parser_bytes - len(frame.data) - FRAMING_BYTES, 0)
-        if frame.opcode in (Opcode.TEXT, Opcode.BINARY):
-            self.is_text = frame.opcode is Opcode.TEXT
+        if frame.opcode in (_TEXT, _BINARY):
+            self.is_text = frame.opcode is _TEXT
         elif frame.opcode is not Opcode.CONT:
             return
         self.fragments += frame.data
@@ -249,7 +254,7 @@ class WebSocket(Exchange, asyncio.Protocol):
         self.response = ResponseState.STARTED
         if subprotocol:
             self.handshake.headers["Sec-WebSocket-Protocol"] = subprotocol
-        self.protocol = ServerProtocol(state=State.OPEN, max_size=message_bytes_max, logger=_silent)
+        self.protocol = ServerProtocol(state=_OPEN, max_size=message_bytes_max, logger=_silent)
         self.transport.write(self.handshake.serialize())
         self.transport.resume_reading()
 
@@ -278,13 +283,13 @@ class WebSocket(Exchange, asyncio.Protocol):
 
     def write(self, data: bytes, chunk_bytes_left: int = 0) -> None:
         self.unsent_parts.append(data)
-        if not chunk_bytes_left and self.protocol.state is State.OPEN:
+        if not chunk_bytes_left and self.protocol.state is _OPEN:
             self.protocol.send_text(b"".join(self.unsent_parts))
             self.unsent_parts.clear()
             self._flush()
 
     def end(self) -> None:
-        if self.protocol.state is State.OPEN:
+        if self.protocol.state is _OPEN:
             self.protocol.send_close(CloseCode.NORMAL_CLOSURE)
             self._flush()
 

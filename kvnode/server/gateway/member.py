@@ -26,6 +26,7 @@ from kvnode._core.shared.counters import (
     WAL_DISK_PRESSURE,
 )
 from kvnode._core.state.sessions import session_key, user_of_session
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.api.node import (
     Caller,
     ChangeDone,
@@ -64,7 +65,7 @@ from kvnode.storage.quarantine import read_quarantine
 LEASE_OWNERS_MAX = 2000  # in a report of the load
 
 _decode_member_table = lru_cache(1)(MemberTable.decode)
-"""Each probe reads the table, but it rarely changes, and decoding it costs more than the rest."""
+"""Each status reads the table, but it rarely changes, and decoding it costs more than the rest."""
 
 
 class LocalMember:
@@ -167,22 +168,22 @@ class LocalMember:
             for (user, address), count in lease_counts(reader, LEASE_OWNERS_MAX).items()
         }
 
-    def _add_stored_status(self, status: MemberStatus) -> None:
-        """Fill in the fields that the database has."""
-        with self.view.begin_read() as txn:
-            assert self.view.store is not None
-            file = self.view.store.base
-            status.db_used_bytes = txn.used_bytes()  # this includes the memtables
-            file_bytes = (file.info()["last_page"] + 1) * file.page_bytes
-            status.db_bytes = max(status.db_used_bytes, file_bytes)
-            status.downgrade = (txn.get(TREE_META, b"downgrade") or b"").decode()
-            status.backup_ms = last_backup_ms(txn)
-            member_table = _decode_member_table(txn.get(TREE_META, b"members") or b"")
-            status.format = member_table.format or status.format
-            for member, kind, automatic in decode_alarms(txn.get(TREE_META, b"alarms")):
-                status.alarms += ((kind, member),)
-                if kind == ALARM_CORRUPT and automatic and member != self.member_id:
-                    status.quarantined_peers |= {member}
+    def _add_alarms(self, status: MemberStatus, txn: ReadTxn) -> None:
+        for member, kind, automatic in decode_alarms(txn.get(TREE_META, b"alarms")):
+            status.alarms += ((kind, member),)
+            if kind == ALARM_CORRUPT and automatic and member != self.member_id:
+                status.quarantined_peers |= {member}
+
+    def _add_database_details(self, status: MemberStatus, txn: ReadTxn) -> None:
+        assert self.view.store is not None
+        file = self.view.store.base
+        status.db_used_bytes = txn.used_bytes()  # this includes the memtables
+        file_bytes = (file.info()["last_page"] + 1) * file.page_bytes
+        status.db_bytes = max(status.db_used_bytes, file_bytes)
+        status.downgrade = (txn.get(TREE_META, b"downgrade") or b"").decode()
+        status.backup_ms = last_backup_ms(txn)
+        member_table = _decode_member_table(txn.get(TREE_META, b"members") or b"")
+        status.format = member_table.format or status.format
 
     def _warnings(self, status: MemberStatus) -> tuple[str, ...]:
         warnings = []
@@ -206,7 +207,7 @@ class LocalMember:
             return "the repair waits for a leader with a verified database: see the server log"
         return ""
 
-    def status(self) -> MemberStatus:
+    def status(self, is_brief: bool = False) -> MemberStatus:
         counters = self.counters
         status = MemberStatus(
             db_bytes=0,
@@ -223,11 +224,15 @@ class LocalMember:
             format=self.cluster.format,
             silences=self.context.heartbeats.silences(),
         )
-        status.warnings = self._warnings(status)
+        if not is_brief:
+            status.warnings = self._warnings(status)
         if status.quarantine:
             status.alarms = ((ALARM_CORRUPT, self.member_id),)
         elif self.view.store is not None:
-            self._add_stored_status(status)
+            with self.view.begin_read() as txn:
+                self._add_alarms(status, txn)
+                if not is_brief:
+                    self._add_database_details(status, txn)
         return status
 
     def log_call(self, message: str, caller: Caller, details: Mapping[str, object]) -> None:

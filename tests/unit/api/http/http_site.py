@@ -94,7 +94,7 @@ class FakeSite:
     def auth_enabled(self) -> bool:
         return self.auth
 
-    def status(self) -> MemberStatus:
+    def status(self, is_brief: bool = False) -> MemberStatus:
         return self.state
 
     def downgrade(self) -> str:
