@@ -31,7 +31,7 @@ from kvnode._core.web.json_encoder import JsonEncoder, nested_message
 from kvnode._core.web.json_schema import MessageTable, table_of
 from kvnode.api.errors import Refused
 from kvnode.api.http.exchange import JSON, Exchange, HttpResponse, Steps
-from kvnode.api.http.json_call import JsonCall
+from kvnode.api.http.json_call import COPIES, SHORT_BYTES, JsonCall
 from kvnode.api.http.json_requests import (
     TOKEN_SUBPROTOCOL,
     BodyError,
@@ -187,24 +187,34 @@ class JsonGateway:
 
     def _serve_large_range(self, route: Route, call: JsonCall, request: bytes) -> Steps[None]:
         """Merge the messages of a RangeStream into one RangeResponse. Only the last message has a
-        header and the other fields, and only the last may have no keys."""
+        header and the other fields, and only the last may have no keys.
+
+        The first messages have few keys, so they are collected up to SHORT_BYTES.
+        """
+        exchange = call.exchange
         stamped = RevisionSet() if rpcpb.RangeRequest.FromString(request).stamps else None
         call.open_with("/etcdserverpb.KV/RangeStream", request)
+        collected = b""
         try:
             while (message := (yield from call.receive(may_block=True))) is not None:
                 part = nested_message(message, _RANGE_RESPONSE_FIELD) or b""
                 del message
                 is_last = nested_message(part, _HEADER_FIELD) is not None
-                if is_last and not call.has_started:
-                    yield from call.respond(route.response, part)
-                    continue
                 if stamped is not None:
-                    part = _without_repeated_stamps(part, stamped, call.exchange)
-                if is_last:
+                    part = _without_repeated_stamps(part, stamped, exchange)
+                if not is_last and len(collected) + len(part) <= SHORT_BYTES:
+                    collected += part
+                    exchange.charge(COPIES * len(part))
+                    continue
+                part = collected + part  # this merges two encoded messages
+                if not is_last:
+                    yield from _write_keys(route.response, call, part)
+                elif call.has_started:
                     yield from _write_last_part(route.response, call, part)
                 else:
-                    yield from _write_keys(route.response, call, part)
-                del part
+                    yield from call.respond(route.response, part)
+                exchange.charge(-COPIES * len(collected))
+                collected = part = b""
         except Refused as refused:
             if not call.has_started:
                 raise

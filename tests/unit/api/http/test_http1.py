@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import dataclasses
 import json
 from functools import partial
@@ -117,6 +118,7 @@ def test_a_large_response_is_chunked_and_complete() -> None:
 
 def test_a_range_of_many_keys_is_read_as_a_stream() -> None:
     stream = "/etcdserverpb.KV/RangeStream"
+    many = 10_000  # more keys than are collected
 
     def part(first: int, keys: int, **more: Any) -> bytes:
         kvs = [kv_pb2.KeyValue(key=b"%06d" % n) for n in range(first, first + keys)]
@@ -127,41 +129,32 @@ def test_a_range_of_many_keys_is_read_as_a_stream() -> None:
         header = rpcpb.ResponseHeader(revision=5)
         body = b'{"key":"AA==","range_end":"AA=="}'
 
-        def three(call: Any, request: Any) -> None:
-            call.reply(part(0, 10))
-            call.reply(part(10, 20))
-            call.reply(part(30, 1, header=header, more=True, count=50))
+        def reply_in_parts(call: Any, request: Any) -> None:
+            first = 0
+            for keys in parts[:-1]:
+                call.reply(part(first, keys))
+                first += keys
+            call.reply(part(first, parts[-1], header=header, more=True, count=50))
             call.end(0, "")
 
-        site.handlers[stream] = three
-        status, headers, raw = await served.ask("POST", "/v3/kv/range", body)
-        assert status == 200 and headers["transfer-encoding"] == "chunked"
-        got = json.loads(raw)
-        assert len(got["kvs"]) == 31
-        assert got | {"kvs": 0} == {
-            "kvs": 0,
-            "header": {"revision": "5"},
-            "more": True,
-            "count": "50",
-        }
-
-        def reply_once(call: Any, request: Any) -> None:
-            call.reply(part(0, 2, header=header, count=2))
-            call.end(0, "")
-
-        site.handlers[stream] = reply_once
-        status, headers, raw = await served.ask("POST", "/v3/kv/range", body)
-        assert int(headers["content-length"]) == len(raw)
-        assert len(json.loads(raw)["kvs"]) == 2
-        site.handlers[stream] = lambda call, request: call.end(11, "compacted")
-        got_refused = await served.ask("POST", "/v3/kv/range", body)
-        assert (got_refused[0], got_refused[2]) == (400, b'{"code":11,"message":"compacted"}')
+        site.handlers[stream] = reply_in_parts
+        for parts in [2], [10, 20, 1], [10, 0], [10, many, 5, 1], [many, many, 0], [10, many]:
+            status, headers, raw = await served.ask("POST", "/v3/kv/range", body)
+            assert status == 200 and ("content-length" in headers) == (many not in parts)
+            got = json.loads(raw)
+            keys = [int(base64.b64decode(kv["key"])) for kv in got.pop("kvs")]
+            assert keys == list(range(sum(parts)))
+            assert got == {"header": {"revision": "5"}, "more": True, "count": "50"}
 
         def broken(call: Any, request: Any) -> None:
-            call.reply(part(0, 10))
+            call.reply(part(0, keys_before_error))
             call.end(11, "compacted")
 
         site.handlers[stream] = broken
+        keys_before_error = 10
+        got_refused = await served.ask("POST", "/v3/kv/range", body)
+        assert (got_refused[0], got_refused[2]) == (400, b'{"code":11,"message":"compacted"}')
+        keys_before_error = many
         reader, writer = await served.open()
         writer.write(
             b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)

@@ -6,7 +6,6 @@ import asyncio
 import json
 import tracemalloc
 from unittest.mock import Mock
-from unittest.mock import Mock
 
 import pytest
 
