@@ -111,10 +111,9 @@ class JsonCall:
         self.responses.append(message)
         self.queued_bytes += len(message)
         self.exchange.charge(COPIES * len(message))
-        if not self.is_stream or self.call is None:
-            return  # its status follows at once
-        if self.queued_bytes <= limits.HTTP_QUEUE_BYTES and self.call.is_finished:
-            return  # the same, and so the message and the end share a packet
+        is_full = self.queued_bytes > limits.HTTP_QUEUE_BYTES
+        if not self.is_stream or (self.call and self.call.is_finished and not is_full):
+            return  # its status follows at once, and both then share a packet
         self._wake()
         if self.queued_bytes > limits.HTTP_QUEUE_BYTES and self.call is not None:
             self.is_paused = True

@@ -123,11 +123,12 @@ class WebSocket(Exchange):
         if self.holder.over_limit:
             refusals.report_ended_client(refusals.NO_MEMORY, self.holder.remote)
             self.transport.abort()
-        elif len(self.unparsed) == len(data):  # otherwise `_parse` is scheduled already
-            if len(data) <= STEP_BYTES:
-                self._parse()
-            else:
-                self._parse_soon()
+        elif len(self.unparsed) > len(data):
+            self.transport.pause_reading()  # `_parse` is scheduled already
+        elif len(data) > STEP_BYTES:
+            self._parse_soon()
+        else:
+            self._parse()
 
     def eof_received(self) -> bool:
         return False  # the transport closes
