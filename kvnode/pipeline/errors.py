@@ -41,6 +41,10 @@ class ConflictError(PipelineError):
         self.details = details  # the lines that name the keys
 
 
+class TooLargeError(PipelineError):
+    """The changes don't fit into one revision."""
+
+
 class CompactedReadError(PipelineError):
     """The revision that was to be read has been compacted."""
 

@@ -12,22 +12,25 @@ from kvnode.pipeline.errors import one_line
 
 
 class WarningLines:
-    """Keeps the first example of each kind of warning, and counts the others."""
+    """Keeps the first `places_max` examples of each kind of warning, and counts the others."""
 
-    def __init__(self) -> None:
-        self._examples: dict[str, tuple[str, str]] = {}
+    def __init__(self, places_max: int = 1) -> None:
+        self._places_max = places_max
+        self._examples: dict[str, tuple[list[str], str]] = {}
         self._counts: Counter[str] = Counter()
 
     def add(self, where: str, text: str, kind: str = "") -> None:
         """Counts a warning about a location or a key. Texts that vary need a common `kind`."""
-        self._examples.setdefault(kind or text, (where, text))
+        places, _ = self._examples.setdefault(kind or text, ([], text))
+        if len(places) < self._places_max:
+            places.append(where)
         self._counts[kind or text] += 1
 
     def lines(self) -> list[str]:
         """Returns lines such as "a.yml:2 and 53 more: TEXT"."""
         lines = []
-        for kind, (where, text) in self._examples.items():
-            more = self._counts[kind] - 1
-            places = f"{where} and {more:,} more" if more else where
-            lines.append(f"{places}: {one_line(text)}")
+        for kind, (places, text) in self._examples.items():
+            more = self._counts[kind] - len(places)
+            rest = f" and {more:,} more" if more else ""
+            lines.append(f"{', '.join(places)}{rest}: {one_line(text)}")
         return lines

@@ -94,8 +94,8 @@ def rollback(args: Args) -> None:
     # Roll back to before the last compaction, using a backup archive
     kvnode rollback --prefix /shop/ --at 3d --archive s3://bucket/folder
 
-    Keys that were created since are deleted, unless they are leased or excluded. The exit
-    statuses are those of `kvnode import`.
+    Keys that were created since are deleted, unless they are leased or excluded. A key that had a
+    lease then is not restored. The exit statuses are those of `kvnode import`.
     """
     from kvnode import pipeline
 

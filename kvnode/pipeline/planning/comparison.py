@@ -141,6 +141,8 @@ def _keeps_metadata(store: Client | Excerpt) -> bool:
 class Comparison:
     """The difference between a source and its target. Creating it reads the store."""
 
+    _keys_per_warning = 1
+
     def __init__(
         self, records: Spool[Record], target: Target, reader: AnyReader, progress: Progress
     ) -> None:
@@ -152,7 +154,7 @@ class Comparison:
         self.store = reader.client
         self._target = target
         self._guard_bytes = 0
-        self._warnings = WarningLines()
+        self._warnings = WarningLines(self._keys_per_warning)
         self._keeps_metadata = cache(partial(_keeps_metadata, self.store))
         self._lost_types = 0
         done = 0
@@ -212,6 +214,9 @@ class Comparison:
     def _warn(self, key: bytes, text: str) -> None:
         self._warnings.add(printable(key), text)
 
+    def _on_kept(self, stored: KeyValue) -> None:
+        """Is called for each key that was read and stays, although the source lacks it."""
+
     def _compare(self, records: list[Record], pages: Iterator[list[KeyValue]]) -> None:
         """Compares records with the stored keys of their range. Both are sorted."""
         target = self._target
@@ -250,6 +255,7 @@ class Comparison:
                     changes.append(replacement(stored, None))
                 else:
                     foreign.add(key)
+                    self._on_kept(stored)
             self._add(changes)
             if target.prune:
                 self.prunable += len(covered)

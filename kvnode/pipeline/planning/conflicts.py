@@ -7,7 +7,7 @@ from kvnode.pipeline.errors import ConflictError
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.stamp_text import by_text
 
-_NAMED_KEYS_MAX = 20
+NAMED_KEYS_MAX = 20
 
 
 class Conflicts:
@@ -20,7 +20,7 @@ class Conflicts:
     def add(self, key: bytes, stored: KeyValue | None, what: str = "") -> None:
         """`what` says what happened to the key. By default, that is its last change."""
         self.count += 1
-        if self.count <= _NAMED_KEYS_MAX:
+        if self.count <= NAMED_KEYS_MAX:
             self._lines.append(f"the key {printable(key)}: {what or _last_change(stored)}")
 
     def error(self, heading: str) -> ConflictError:

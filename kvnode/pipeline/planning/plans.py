@@ -24,7 +24,7 @@ from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
-from kvnode.client.messages import Data, as_folder
+from kvnode.client.messages import Data, as_bytes, as_folder
 from kvnode.client.results import Stamp
 from kvnode.pipeline.changes import (
     Action,
@@ -57,6 +57,7 @@ from kvnode.pipeline.planning.list_items import ListItems
 from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
+from kvnode.pipeline.planning.rollback import Rollback
 from kvnode.pipeline.planning.stored_numbers import with_stored_numbers
 from kvnode.pipeline.planning.writer import ChangeWriter, check_atomic_patterns, check_atomic_size
 from kvnode.pipeline.prefix_counts import maybe_count, prefix_hint
@@ -187,6 +188,7 @@ def plan_rollback(
 
     archive: a backup archive to read the old keys from, instead of the store's history.
     The other parameters are those of `plan`. Excluded keys are neither restored nor deleted.
+    Neither are keys that had a lease then, or were created with one since. `warnings` names those.
     Errors: PipelineError, also if the revision is compacted, and the client's errors.
     """
     to = check_when("to", to)
@@ -199,10 +201,10 @@ def plan_rollback(
     target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
     past = read_store(Store(archive or client, revision=to), target.exclusions, prefix, progress)
     target = replace(target, spared=past.leased_keys)
-    rollback = Plan(client, past, target, revision=0, progress=progress, is_rollback=True)
+    rollback = Plan(client, past, target, revision=0, progress=progress, comparison_type=Rollback)
     if rollback.is_empty:  # this replaces the warning about the empty source
         hint = prefix_hint(client, rollback.prefix)
-        rollback.warnings[:] = [
+        rollback.warnings[: len(past.warnings)] = [
             f"there is no key under {printable(rollback.prefix)} to roll back"
             + (f", but {hint}" if hint else "; a rollback works on a folder, and not on one key")
         ]
@@ -237,6 +239,7 @@ def plan_revert(
     *,
     prefix: Data = "",
     exclude: Data | Iterable[Data] = (),
+    key: Data = "",
     digest: str | None = None,
     archive: RecordedPast | None = None,
     progress: Progress = no_progress,
@@ -244,6 +247,7 @@ def plan_revert(
     """Plans to undo what some revisions did under a prefix. It touches no other keys.
 
     revisions: a number, a range, or several of them, such as `Result.revisions`.
+    key: undo only what they did to this one key, instead of a prefix.
     digest: the `Result.digest` of the write to undo. It guards against a wrong cluster.
     archive: a backup archive to read the revisions from, instead of the store's history.
     prefix, exclude, progress: as for `plan`. It needs read permission on the prefix.
@@ -251,9 +255,11 @@ def plan_revert(
     Errors: ConflictError if one of the keys has changed since. PipelineError if the revisions
     changed no key, have another digest, or the one before them is compacted. The client's errors.
     """
+    if key and prefix:
+        raise OptionError("give either a prefix or a key, not both")
     prefix = as_folder(prefix)
     target = Target(prefix, Exclusions(prefix, exclude), prune=False, skip_existing=False)
-    steps, actual_digest = read_steps(archive or client, revisions, target, progress)
+    steps, actual_digest = read_steps(archive or client, revisions, target, as_bytes(key), progress)
     if digest is not None and not actual_digest.matches(digest, client.store_identity()):
         raise PipelineError(
             "the digest differs, so this undo was made for another cluster or another change; "
@@ -297,9 +303,7 @@ class Plan:
         progress: Progress,
         comparison_type: type[Comparison] = Comparison,
         review: ReviewedState | None = None,
-        is_rollback: bool = False,
     ) -> None:
-        self._is_rollback = is_rollback
         self._review = review  # of a plan that was saved
         self._is_past = bool(revision) or isinstance(client, RecordedPast)
         self._comparison_type = comparison_type
@@ -582,7 +586,7 @@ class Plan:
         if deleted and self._target.deletes and not self._review:
             if not self._contents.records.item_count:
                 # A nightly job always allows empty parts, so that flag alone confirms nothing.
-                needs_limit = limit is None and not self._is_rollback
+                needs_limit = limit is None and self._comparison_type is not Rollback
                 check_empty_source(deleted, safeguards.allow_empty_source, needs_limit)
             elif limit is None:
                 is_mistyped = self._target.prune and bool(self._target.exclusions.warnings())

@@ -21,13 +21,13 @@ import msgspec
 from kvnode.base.errors import CompactedError
 from kvnode.base.progress import Progress
 from kvnode.client.client import Client
-from kvnode.client.messages import prefix_range
+from kvnode.client.messages import key_range
 from kvnode.client.results import Event, KeyValue
 from kvnode.pipeline.changes import Change, changes_between
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_revision
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.planning.comparison import Comparison, Target, existence_guards, replacement
-from kvnode.pipeline.planning.conflicts import Conflicts
+from kvnode.pipeline.planning.conflicts import NAMED_KEYS_MAX, Conflicts
 from kvnode.pipeline.planning.undo_digest import UndoDigest
 from kvnode.pipeline.recorded_past import Excerpt, RecordedPast
 from kvnode.pipeline.source.contents import Record, SourceContents
@@ -41,6 +41,8 @@ Revisions = int | Iterable[int | range]
 
 _State = tuple[bytes, int, bytes] | None
 """A key's value, lease and metadata, or None if the key does not exist."""
+_Span = tuple[bytes, bytes]
+"""A key and a range end."""
 _LEASE_ENDED = "had a lease that has ended since, so its old value is not restored"
 
 
@@ -65,9 +67,15 @@ def _join_steps(earlier: Record, later: Record) -> Record:
 
 
 def read_steps(
-    past: Client | RecordedPast, revisions: Revisions, target: Target, progress: Progress
+    past: Client | RecordedPast,
+    revisions: Revisions,
+    target: Target,
+    only_key: bytes,
+    progress: Progress,
 ) -> tuple[SourceContents, UndoDigest]:
     """Returns a record for each key of the target that the revisions changed, and their digest.
+
+    only_key: unless it is empty, this key takes the place of the target's prefix.
 
     The digest includes excluded keys, so that --exclude can be added to a printed undo.
     """
@@ -77,17 +85,19 @@ def read_steps(
     if first < 1:
         raise OptionError(f"there is no revision {first}: revisions start at 1")
     before_first = max(1, first - 1)
+    name = only_key or target.prefix
+    keys_read = key_range(name, b"", prefix=not only_key)
     client: Client | Excerpt
     if isinstance(past, RecordedPast):
-        client = past.excerpt(target.prefix, before_first, last)
+        client = past.excerpt(name, before_first, last)
     else:
         client = past
-    _check_readable(client, target.prefix, before_first, last)
+    _check_readable(client, keys_read, before_first, last)
     wanted = set(chain(*ranges))
     with_changes = set()
     digest = UndoDigest(with_values=True)
     sorter = RecordSorter(progress, _join_steps)
-    for revision, group in groupby(_events(client, target.prefix, first, last), _revision_of):
+    for revision, group in groupby(_events(client, keys_read, first, last), _revision_of):
         if revision not in wanted:
             continue
         with_changes.add(revision)
@@ -106,7 +116,7 @@ def read_steps(
                 value = msgspec.msgpack.encode(step)
                 sorter.add([Record(key, value, file=0, line=0, column=0)], len(key) + len(value))
     contents = SourceContents(sorter.finish())
-    where = f" under {printable(target.prefix)}" if target.prefix else ""
+    where = f" {'named' if only_key else 'under'} {printable(name)}" if name else ""
     if not contents.records.item_count:
         raise PipelineError(
             f"there is nothing to revert: no key{where} was changed then; "
@@ -135,14 +145,14 @@ def _ranges(revisions: Revisions) -> list[range]:
     return ranges
 
 
-def _check_readable(client: Client | Excerpt, prefix: bytes, oldest: int, newest: int) -> None:
+def _check_readable(client: Client | Excerpt, span: _Span, oldest: int, newest: int) -> None:
     """Raises PipelineError if one of the two revisions is compacted, or does not exist yet."""
     try:
         for revision in (newest, oldest):
-            StoreReader(client, revision, keys_only=True).find([prefix or b"\0"])
+            StoreReader(client, revision, keys_only=True).find([span[0]])
     except CompactedReadError:
         try:  # Unlike a read, a replay tells how far the compaction went.
-            next(client.past_events(*prefix_range(prefix), start_revision=oldest), None)
+            next(client.past_events(*span, start_revision=oldest), None)
         except CompactedError as error:
             raise CompactedReadError(
                 "the values before that change have been compacted, so only revision "
@@ -152,11 +162,9 @@ def _check_readable(client: Client | Excerpt, prefix: bytes, oldest: int, newest
         raise
 
 
-def _events(client: Client | Excerpt, prefix: bytes, first: int, last: int) -> Iterator[Event]:
+def _events(client: Client | Excerpt, span: _Span, first: int, last: int) -> Iterator[Event]:
     try:
-        for events in client.past_events(
-            *prefix_range(prefix), start_revision=first, stamps=True, metadata=True
-        ):
+        for events in client.past_events(*span, start_revision=first, stamps=True, metadata=True):
             for event in events:
                 if _revision_of(event) > last:
                     return
@@ -175,6 +183,8 @@ def _state(stored: KeyValue | None) -> _State:
 
 class Reversal(Comparison):
     """Compares the records of `read_steps` with the store. Errors: ConflictError."""
+
+    _keys_per_warning = NAMED_KEYS_MAX
 
     def __init__(
         self,

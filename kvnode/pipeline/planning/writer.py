@@ -42,7 +42,7 @@ from kvnode.client.client import Client
 from kvnode.client.conditions import delete, mod_revision, put
 from kvnode.client.messages import RangeGuard
 from kvnode.pipeline.changes import Change, Result, Summary, count_changes
-from kvnode.pipeline.errors import ConflictError, PipelineError
+from kvnode.pipeline.errors import ConflictError, PipelineError, TooLargeError
 from kvnode.pipeline.keys import Exclusions, common_folder
 from kvnode.pipeline.planning.comparison import Comparison, existence_guards
 from kvnode.pipeline.planning.lost_writes import find_write
@@ -55,7 +55,7 @@ _NO_ATOMIC = "Nothing was written. With --no-atomic it is written in several rev
 
 
 def check_atomic_size(comparison: Comparison) -> None:
-    """Raises PipelineError if the changes exceed what kvnode publishes in one revision."""
+    """Raises TooLargeError if the changes exceed what kvnode publishes in one revision."""
     count = comparison.summary.total
     size = sum(
         len(change.key)
@@ -65,7 +65,7 @@ def check_atomic_size(comparison: Comparison) -> None:
         for change in comparison.changes
     )
     if count > limits.PUBLISH_CHANGES_MAX or size > limits.PUBLISH_BYTES_MAX:
-        raise PipelineError(
+        raise TooLargeError(
             f"the change is too large to be atomic: it has {count:,} keys and "
             f"{size / limits.MIB:,.1f} MiB of old and new data, and the limits are "
             f"{limits.PUBLISH_CHANGES_MAX:,} and {limits.PUBLISH_BYTES_MAX // limits.MIB} MiB. "
@@ -138,7 +138,7 @@ class ChangeWriter:
         except RequestError as error:
             if not is_too_large(error):
                 raise
-            raise PipelineError(
+            raise TooLargeError(
                 f"the change of {comparison.summary.total:,} keys is too large to "
                 f"be atomic on this server ({error.text}). {_NO_ATOMIC}"
             ) from error

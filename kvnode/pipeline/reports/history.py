@@ -234,10 +234,11 @@ def compare_revisions(
     Errors: PipelineError if a revision is compacted or does not exist, and the client's errors.
     """
     prefix = as_folder(prefix)
-    target = Target(prefix, Exclusions(prefix, ()), prune=True, skip_existing=False)
-    records = read_store(Store(client, revision=new), target.exclusions, prefix, progress).records
-    summary = Comparison(records, target, StoreReader(client, old), progress).summary
-    if warn and not (summary or records.item_count):
+    exclusions = Exclusions(prefix, ())
+    newer = read_store(Store(client, revision=new), exclusions, prefix, progress)
+    target = Target(prefix, exclusions, prune=True, skip_existing=False, spared=newer.leased_keys)
+    summary = Comparison(newer.records, target, StoreReader(client, old), progress).summary
+    if warn and not (summary or newer.records.item_count):
         warn_if_no_keys(client, prefix)
     return summary
 

@@ -39,3 +39,37 @@ def test_a_key_that_has_got_a_lease_is_not_listed_as_deleted(node: Node) -> None
         since = client.put("/since/service", "plain").header.revision
         client.put("/since/service", "leased", ttl=600)
         assert not list(pipeline.plan_since(client, prefix="/since/", since=since).changes())
+
+
+def test_a_rollback_names_each_key_that_it_skips(node: Node) -> None:
+    with Client(node.endpoint, SECONDS_MAX) as client:
+        for name in "gone-1", "gone-2", "overwritten", "excluded":
+            target = client.put(f"/named/{name}", "leased", ttl=600).header.revision
+        client.delete("/named/gone-", prefix=True)
+        client.put("/named/overwritten", "plain")
+        client.put("/named/new", "leased", ttl=600)
+        plan = pipeline.plan_rollback(client, prefix="/named/", to=target, exclude="excluded")
+        assert not plan
+        assert plan.warnings == [
+            "/named/new: has a lease, so it is not deleted",
+            "/named/overwritten: had a lease at that revision, so it is left as it is",
+            "/named/gone-1, /named/gone-2: had a lease at that revision, so it is not restored",
+        ]
+
+
+def test_two_revisions_do_not_differ_by_a_key_that_got_a_lease(node: Node) -> None:
+    with Client(node.endpoint, SECONDS_MAX) as client:
+        old = client.put("/compared/service", "plain").header.revision
+        new = client.put("/compared/service", "leased", ttl=600).header.revision
+        assert not pipeline.compare_revisions(client, prefix="/compared/", old=old, new=new)
+
+
+def test_a_revert_of_one_key_leaves_its_neighbours(node: Node) -> None:
+    with Client(node.endpoint, SECONDS_MAX) as client:
+        revision = client.publish({"/one/k": "1", "/one/k2": "1", "/one/k/sub": "1"}).last_revision
+        plan = pipeline.plan_revert(client, revision, key="/one/k")
+        assert [(change.key, change.action) for change in plan.changes()] == [
+            (b"/one/k", "deleted")
+        ]
+        with pytest.raises(pipeline.OptionError, match="not both"):
+            pipeline.plan_revert(client, revision, key="/one/k", prefix="/one/")
