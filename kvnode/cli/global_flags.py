@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
+_CLIENT_NAME = "kvnode-cli"
 COMMAND_SECONDS = 5.0
 _FOR_OWN_ENDPOINTS = *CREDENTIALS, "insecure_skip_tls_verify"
 """These flags of a context could harm with another cluster. Its CAs and server key can't."""
@@ -380,18 +381,25 @@ def urls(args: Args, only: str = "") -> list[str]:
     return [with_scheme(url, tls) for url in (only.split(",") if only else endpoints(args))]
 
 
-def connect(args: Args, only: str = "", timeout: float = COMMAND_SECONDS) -> Client:
+def connect(
+    args: Args, only: str = "", timeout: float = COMMAND_SECONDS, name: str = _CLIENT_NAME
+) -> Client:
     """Returns a client for all endpoints. --command-timeout overrides `timeout`.
 
     only: some members of the same cluster. For another cluster, use `with_endpoints`.
+    name: what `kvnode top` calls the client.
     """
     from kvnode.client.client import Client
 
-    return connect_with(Client, args, only, timeout)
+    return connect_with(Client, args, only, timeout, name)
 
 
 def connect_with(
-    make: Callable[..., T], args: Args, only: str = "", timeout: float = COMMAND_SECONDS
+    make: Callable[..., T],
+    args: Args,
+    only: str = "",
+    timeout: float = COMMAND_SECONDS,
+    name: str = _CLIENT_NAME,
 ) -> T:
     """Like `connect`. `make` is the class of the client."""
     where = urls(args, only)
@@ -401,7 +409,7 @@ def connect_with(
         return make(
             where,
             command_timeout(args, timeout),
-            name="kvnode-cli",
+            name=name,
             credentials=keys,
             token=setting(args, "auth_jwt_token", ""),
             user=user,

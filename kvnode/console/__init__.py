@@ -10,7 +10,8 @@ docs/guides/use-the-console.md.
     alarms             what the members' errors mean, and what to do
     clients            the load by client, as `kvnode top` shows it
     leases             leases and locks
-    access             which keys the user may read
+    access             which keys the user may read or write
+    failures           what the page says about a failed request
     text_checks        matching for searches, and the check of JSON and YAML
     open_browser       opens the page
     static/            the page: app.js routes to the views, and api.js calls this server

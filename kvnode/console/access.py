@@ -1,4 +1,4 @@
-"""Finds the keys that the user may read, and tells whether they can be read and have changed.
+"""Finds the keys that the user may read or write, and tells whether they can be read now.
 
 A store refuses a whole range if one key in it is forbidden. So the console reads only the parts of
 a folder that the user's roles cover. The store still checks every request.
@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 from math import inf
-from typing import Any
+from typing import Any, Literal
 
 from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Code
 from kvnode.base.errors import CompactedError, RequestError, UnavailableError
+from kvnode.base.text.key_names import name_of
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
 from kvnode.client.reads.readable_keys import EVERYTHING, KeySpan, granted_spans, within
@@ -20,16 +21,27 @@ from kvnode.client.reads.readable_keys import EVERYTHING, KeySpan, granted_spans
 Json = dict[str, Any]
 PROBE_SECONDS = 3.0
 _PROBES_MAX = 3
+_EXAMPLES_MAX = 3
 _FAR_FUTURE = (1 << 63) - 1
 
 
-class ReadAccess:
-    """The read permissions of one user. They are cached, because etcd logs each look-up in Raft."""
+class NoQuorumError(UnavailableError):
+    """A member responds, but it can't serve this request by itself."""
 
-    def __init__(self, client: Client, user: str) -> None:
+
+class Access:
+    """The permissions of one user. They are cached, because etcd logs each look-up in Raft.
+
+    user: the user's name, or "" if it is unknown. Then everything just has to be tried.
+    """
+
+    def __init__(self, client: Client, user: str, read_only: bool = False) -> None:
+        self.name = user or "Your user"
         self._client = client
         self._user = user
+        self._read_only = read_only
         self._readable = [EVERYTHING]
+        self._writable = [] if read_only else [EVERYTHING]
         self._is_known = False
         self._lacks_quorum = False
 
@@ -58,17 +70,45 @@ class ReadAccess:
         self._lacks_quorum = True
         return False
 
+    def require_quorum(self) -> None:
+        """Raises NoQuorumError without a quorum. A request that needs one would only time out."""
+        if not self.probe_quorum():
+            raise NoQuorumError("It is shown as soon as a majority of the members responds.")
+
     def spans(self, prefix: bytes, start: bytes = b"") -> list[KeySpan]:
         """Returns the readable parts of a prefix from the key `start` on, in order."""
-        if not (self._is_known or self._lacks_quorum):
-            self._readable = self._look_up()
-            self._is_known = True
+        self._ensure_known()
         first, end = prefix_range(prefix)
         return within(self._readable, KeySpan(max(first, start), end))
 
     def covers(self, prefix: bytes) -> bool:
         """Returns whether all keys with a prefix are readable."""
         return self.spans(prefix) == [KeySpan(*prefix_range(prefix))]
+
+    def why_incomplete(self, prefix: bytes) -> list[str]:
+        """Returns the reasons why a list of the keys with a prefix may lack some."""
+        if self.covers(prefix):
+            return []
+        return [f"Keys that {self.name} may not read are left out."]
+
+    def writable(self, span: KeySpan) -> Literal["all", "some", "none"]:
+        """Returns which of a span's keys the console can change. For that it must read them too."""
+        self._ensure_known()
+        readable = within(self._readable, span)
+        parts = [part for outer in readable for part in within(self._writable, outer)]
+        if parts == [span]:
+            return "all"
+        return "some" if parts else "none"
+
+    def readable_examples(self) -> list[str]:
+        """Returns the first keys or folders that were readable, or [] if all were or are tried."""
+        return [
+            name_of(span.start) for span in self._readable[:_EXAMPLES_MAX] if span != EVERYTHING
+        ]
+
+    def _ensure_known(self) -> None:
+        if not (self._is_known or self._lacks_quorum):
+            self._look_up()
 
     def _sees_leader(self) -> bool:
         try:
@@ -82,10 +122,21 @@ class ReadAccess:
                 key = (self._readable or [EVERYTHING])[0].start
                 self._client.range(key, count_only=True, timeout=timeout)
             else:
-                self._readable = self._look_up(timeout)
-                self._is_known = True
+                self._look_up(timeout)
 
-    def _look_up(self, timeout: float | None = None) -> list[KeySpan]:
+    def _look_up(self, timeout: float | None = None) -> None:
+        self._readable = self._look_up_readable(timeout)
+        if self._user and not self._read_only:
+            self._writable = self._look_up_writable()
+        self._is_known = True
+
+    def _look_up_writable(self) -> list[KeySpan]:
+        with suppress(RequestError):  # some stores tell only root, so authentication is on
+            if not self._client.auth_status().enabled:
+                return [EVERYTHING]
+        return granted_spans(self._client, self._user, "WRITE")
+
+    def _look_up_readable(self, timeout: float | None) -> list[KeySpan]:
         try:
             # A store checks the permission before the revision. So etcd need not visit every key.
             self._client.range(*EVERYTHING, revision=_FAR_FUTURE, timeout=timeout)
@@ -94,7 +145,7 @@ class ReadAccess:
                 return [EVERYTHING]
             if error.code != Code.PERMISSION_DENIED:
                 raise
-            if self._user:  # without a name, each folder just has to be tried
+            if self._user:
                 return granted_spans(self._client, self._user)
         return [EVERYTHING]
 

@@ -21,6 +21,7 @@ from kvnode.client.load import (
 from kvnode.console.access import Json
 
 ROWS_MAX = 100
+CONSOLE_NAME = "kvnode-console"
 Grouping = Literal["client", "user", "address", "prefix", "key"]
 
 
@@ -47,6 +48,7 @@ class ClientRoutes:
         return {
             "supported": True,
             "rows": [asdict(row) | {"bytes": row.bytes} for row in rows[:ROWS_MAX]],
+            "console_name": CONSOLE_NAME,
             "unlisted": len(rows[ROWS_MAX:]),
             "notes": lease_notes(load.clients),
             "limits": load.limits,

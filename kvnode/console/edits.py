@@ -41,11 +41,20 @@ class EditRoutes:
             "problems": text_checks.problems(value, format) if format else [],
         }
 
-    def save(self, path: Key, value: bytes | None, seen: int, message: str = "") -> Json:
+    def save(
+        self,
+        path: Key,
+        value: bytes | None,
+        seen: int,
+        message: str = "",
+        metadata: bytes | None = None,
+    ) -> Json:
         """Writes a key, or deletes it if `value` is None. The key keeps its lease.
 
-        `seen` is the key's mod revision, or 0 for a new key. If the key has another one, `done` is
-        False, and `key` is what the store has now.
+        seen: the key's mod revision, or 0 for a new key. If the key has another one, `done` is
+            False, and `key` is what the store has now.
+        metadata: that of an earlier version, to restore it. By default the key keeps its own, as
+            with any put.
         """
 
         def publish() -> bool:
@@ -60,6 +69,7 @@ class EditRoutes:
                 deletes,
                 compared_at=response.revision,
                 message=message,
+                metadata=None if metadata is None else dict.fromkeys(puts, metadata),
                 guards=[RangeGuard(path, b"", response.count)],
                 leases={
                     stored.key: stored.lease for stored in response.kvs if stored.lease and puts
@@ -68,13 +78,11 @@ class EditRoutes:
             return True
 
         change = delete(path) if value is None else put(path, value, ignore_lease=seen != 0)
-        result = self._write(mod_revision(path) == seen, change, publish if message else None)
+        needs_publish = message or metadata is not None
+        result = self._write(mod_revision(path) == seen, change, publish if needs_publish else None)
         if result["done"]:
             return result
-        # If a response was lost, the second attempt finds the value of the first.
-        current = with_value(self._client.range(path, stamps=True))
-        current_value = current["value"] if current else None
-        return {"done": current_value == value, "key": current}
+        return {"done": False, "key": with_value(self._client.range(path, stamps=True))}
 
     def delete_folder(self, path: Key, counted_at: int, message: str = "") -> Json:
         """Deletes a folder, unless a key in it was written after the revision `counted_at`."""

@@ -6,20 +6,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from heapq import nsmallest
 from tempfile import TemporaryFile
 from typing import BinaryIO, Literal
 
 from kvnode import pipeline
-from kvnode.base.errors import CallerError, UnavailableError
-from kvnode.base.limits import CONSOLE_PAGE_ENTRIES
-from kvnode.base.progress import Progress
+from kvnode.base.errors import CallerError
+from kvnode.base.limits import CONSOLE_PAGE_ENTRIES, TXN_OPS_DEFAULT
+from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.key_names import Key, name_of
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
 from kvnode.client.reads.readable_keys import KeySpan
-from kvnode.console.access import Json, ReadAccess, maybe_unchanged
+from kvnode.console.access import Access, Json, maybe_unchanged
 from kvnode.console.keys import describe_stamp
+from kvnode.pipeline.errors import CompactedReadError, TooLargeError
 from kvnode.pipeline.reports.disk_usage import Size
+from kvnode.pipeline.store_reader import StoreReader
 
 _ANY_DELETIONS: Json = {"max_deletes": "100%", "allow_empty_source": True}
 """Turns off the limits on deletions. They guard against an unnoticed mistake, but here the user
@@ -29,7 +34,7 @@ confirms a preview of exactly the changes that are written."""
 class HistoryRoutes:
     """Each public method answers one request of the page."""
 
-    def __init__(self, client: Client, access: ReadAccess) -> None:
+    def __init__(self, client: Client, access: Access) -> None:
         self._client = client
         self._access = access
 
@@ -40,29 +45,27 @@ class HistoryRoutes:
         progress: Progress,
         limit: int = CONSOLE_PAGE_ENTRIES,
         since: int = 0,
+        compacted: int = 0,
     ) -> Json:
-        """Returns the newest revisions of a key or a folder, the newest first."""
-        if not (path or folder):
-            raise CallerError("a key can't be empty")
-        if not self._access.probe_quorum():
-            raise UnavailableError("The history can be read only while the cluster has a quorum.")
+        """Returns the newest revisions of a key or a folder, the newest first.
+
+        since, compacted: the `revision` and `compacted` of the previous response.
+        """
+        prefix, key = _prefix_or_key(path, folder)
         if folder and not self._access.covers(path):
             return {"partial": True}
         span = KeySpan(*prefix_range(path)) if folder else KeySpan.of_key(path)
-        if unchanged := maybe_unchanged(self._client, [span], since):
+        unchanged = maybe_unchanged(self._client, [span], since)
+        if unchanged and self._can_read(span.start, compacted or 1):  # a compaction is no change
             return unchanged
         now = self._client.range(span.start, count_only=True).revision
         history = pipeline.history(
-            self._client,
-            prefix=path if folder else b"",
-            key=b"" if folder else path,
-            limit=limit + 1,
-            warn=False,
-            progress=progress,
+            self._client, prefix=prefix, key=key, limit=limit + 1, warn=False, progress=progress
         )
         return {
             "revision": now,
             "compacted": history.compacted,
+            "writable": self._access.writable(span),
             "more": len(history.revisions) > limit,
             "revisions": [
                 {
@@ -81,29 +84,53 @@ class HistoryRoutes:
         )
         return _summary(difference)
 
-    def rollback_preview(self, path: Key, to: int, progress: Progress) -> Json:
-        """Returns what a rollback would change, and the revision that it was compared with."""
-        return _preview(pipeline.plan_rollback(self._client, prefix=path, to=to, progress=progress))
+    def rollback_preview(
+        self, path: Key, to: int, progress: Progress, limit: int = CONSOLE_PAGE_ENTRIES
+    ) -> Json:
+        """Returns what a rollback would change, and the revision that it was compared with.
 
-    def rollback(self, path: Key, to: int, previewed_at: int, message: str = "") -> Json:
-        """Makes exactly the changes of a preview, in one revision. Otherwise `done` is False."""
-        return _apply(
-            lambda: pipeline.plan_rollback(self._client, prefix=path, to=to), previewed_at, message
-        )
+        It lists `limit` keys. `too_large` says that the changes may not fit into one revision.
+        """
+        plan = pipeline.plan_rollback(self._client, prefix=path, to=to, progress=progress)
+        return self._preview(plan, limit)
 
-    def revert_preview(self, path: Key, revision: int, progress: Progress) -> Json:
+    def rollback(
+        self, path: Key, to: int, previewed_at: int, message: str = "", may_split: bool = False
+    ) -> Json:
+        """Makes exactly the changes of a preview. Otherwise `done` is False.
+
+        If they don't fit into one revision, `may_split` allows several. Without it, the response
+        says `too_large`.
+        """
+        plan = partial(pipeline.plan_rollback, self._client, prefix=path, to=to)
+        return _apply(plan, previewed_at, message, may_split)
+
+    def revert_preview(
+        self,
+        path: Key,
+        revision: int,
+        progress: Progress,
+        folder: bool = True,
+        limit: int = CONSOLE_PAGE_ENTRIES,
+    ) -> Json:
         """Like `rollback_preview`. If keys have changed since, it returns only `conflicts`."""
         try:
-            plan = pipeline.plan_revert(self._client, revision, prefix=path, progress=progress)
-            return _preview(plan)
+            return self._preview(self._plan_revert(path, folder, revision, progress), limit)
         except pipeline.ConflictError as error:
             return {"conflicts": list(error.details)}
 
-    def revert(self, path: Key, revision: int, previewed_at: int, message: str = "") -> Json:
-        """Like `rollback`, but it undoes only what one revision did to the folder."""
-        return _apply(
-            lambda: pipeline.plan_revert(self._client, revision, prefix=path), previewed_at, message
-        )
+    def revert(
+        self,
+        path: Key,
+        revision: int,
+        previewed_at: int,
+        folder: bool = True,
+        message: str = "",
+        may_split: bool = False,
+    ) -> Json:
+        """Like `rollback`, but it undoes only what one revision did to the folder or the key."""
+        plan = partial(self._plan_revert, path, folder, revision, no_progress)
+        return _apply(plan, previewed_at, message, may_split)
 
     def usage(self, path: Key, progress: Progress) -> Json:
         """Returns what fills a folder: its subfolders, and its largest and busiest keys."""
@@ -144,15 +171,56 @@ class HistoryRoutes:
         file.seek(0)
         return file
 
+    def _can_read(self, key: bytes, revision: int) -> bool:
+        try:
+            StoreReader(self._client, revision, keys_only=True).find([key])
+        except CompactedReadError:
+            return False
+        return True
 
-def _preview(plan: pipeline.Plan) -> Json:
-    plan.check(**_ANY_DELETIONS)
-    return {"revision": plan.revision, "warnings": plan.warnings, **_summary(plan.summary)}
+    def _plan_revert(
+        self, path: Key, folder: bool, revision: int, progress: Progress
+    ) -> pipeline.Plan:
+        prefix, key = _prefix_or_key(path, folder)
+        return pipeline.plan_revert(
+            self._client, revision, prefix=prefix, key=key, progress=progress
+        )
+
+    def _preview(self, plan: pipeline.Plan, limit: int) -> Json:
+        # etcd does not tell its limits. If they are not the default, the write finds out.
+        too_large = plan.summary.total > TXN_OPS_DEFAULT and self._client.store_identity().is_etcd
+        try:
+            plan.check(**_ANY_DELETIONS)
+        except TooLargeError:
+            too_large = True
+        keys = ((change.action, change.key) for change in plan.changes())
+        deleted_first = nsmallest(limit, keys, key=lambda item: item[0] != "deleted")
+        return {
+            "revision": plan.revision,
+            "warnings": plan.warnings,
+            "too_large": too_large,
+            **_summary(replace(plan.summary, first_keys=deleted_first)),
+        }
 
 
-def _apply(plan: Callable[[], pipeline.Plan], previewed_at: int, message: str) -> Json:
+def _prefix_or_key(path: Key, folder: bool) -> tuple[bytes, bytes]:
+    """Returns the pipeline's arguments `prefix` and `key`. If both are empty, it takes all keys."""
+    if not (path or folder):
+        raise CallerError("a key can't be empty")
+    return (path, b"") if folder else (b"", path)
+
+
+def _apply(
+    plan: Callable[[], pipeline.Plan], previewed_at: int, message: str, may_split: bool
+) -> Json:
     try:
-        result = plan().apply(**_ANY_DELETIONS, if_revision=previewed_at, message=message)
+        apply = partial(plan().apply, **_ANY_DELETIONS, if_revision=previewed_at, message=message)
+        try:
+            result = apply()
+        except TooLargeError:
+            if not may_split:
+                return {"done": False, "too_large": True}
+            result = apply(atomic=False)
     except pipeline.ConflictError:
         return {"done": False}
     return {"done": True, "message_lost": result.message_lost}

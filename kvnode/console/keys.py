@@ -14,13 +14,14 @@ from functools import partial
 from itertools import groupby, islice
 
 from kvnode.base import limits
-from kvnode.base.text.key_names import Key, name_of
+from kvnode.base.text.key_names import Key, key_of, name_of
 from kvnode.client.client import Client
+from kvnode.client.messages import prefix_range
 from kvnode.client.reads.folders import FolderEntry, folder_entries
 from kvnode.client.reads.readable_keys import KeySpan
 from kvnode.client.results import KeyValue, RangeResult, Stamp
 from kvnode.console import text_checks
-from kvnode.console.access import Json, ReadAccess, maybe_unchanged
+from kvnode.console.access import Access, Json, maybe_unchanged
 from kvnode.pipeline import stamp_text
 from kvnode.pipeline.store_reader import StoreReader
 
@@ -32,7 +33,7 @@ _PREVIEWS_PER_READ = 10
 class KeyBrowser:
     """`since` makes a method return a short response if nothing has changed after that revision."""
 
-    def __init__(self, client: Client, access: ReadAccess) -> None:
+    def __init__(self, client: Client, access: Access) -> None:
         self._client = client
         self._access = access
 
@@ -57,7 +58,8 @@ class KeyBrowser:
             "count": count,
             "readable": bool(spans),
             "stale": stale,
-            "whole": self._access.covers(path),
+            "incomplete": self._access.why_incomplete(path),
+            "writable": self._access.writable(KeySpan(*prefix_range(path))),
             "next": name_of(rest[0].key) if rest else None,
             "entries": [_describe_entry(entry, previews) for entry in page],
         }
@@ -65,14 +67,25 @@ class KeyBrowser:
     def key(self, path: Key, revision: int = 0, since: int = 0) -> Json:
         """Returns a key with its value, now or at a revision. `key` is None if it is absent."""
         stale = not self._access.probe_quorum()
-        unchanged = None if stale else maybe_unchanged(self._client, [KeySpan.of_key(path)], since)
+        span = KeySpan.of_key(path)
+        unchanged = None if stale else maybe_unchanged(self._client, [span], since)
         if unchanged:
             return unchanged
-        response = self._client.range(path, revision=revision, serializable=True, stamps=True)
-        return {"revision": response.revision, "stale": stale, "key": with_value(response)}
+        response = self._client.range(
+            path, revision=revision, serializable=True, stamps=True, metadata=True
+        )
+        return {
+            "revision": response.revision,
+            "stale": stale,
+            "writable": self._access.writable(span),
+            "key": with_value(response),
+        }
 
-    def search(self, prefix: Key, text: Key, values: bool = False, start: Key = FIRST) -> Json:
+    def search(self, prefix: Key, text: str, values: bool = False, start: Key = FIRST) -> Json:
         """Scans a bounded part of a prefix for keys, or values, that contain a text in any case.
+
+        The page shows keys with escapes, and values without. So only a key also matches the bytes
+        that the text's escapes stand for.
 
         The page continues at `next`, so it cancels a scan by asking no further. `remaining` is the
         number of keys from `start` on, and `scanned` of them were looked at.
@@ -86,7 +99,8 @@ class KeyBrowser:
         matches: list[Json] = []
         scanned = 0
         size = 0
-        has_text = text_checks.matcher(text)
+        has_text = text_checks.matcher(text.encode())
+        has_name = text_checks.matcher(key_of(text))
         next_name = None
         keys = (kv for span in spans for page in reader.pages(*span) for kv in page)
         for stored in keys:
@@ -98,9 +112,15 @@ class KeyBrowser:
                 break
             scanned += 1
             size += len(stored.value)
-            if has_text(stored.key) or has_text(stored.value):
+            if has_name(stored.key) or has_text(stored.key) or has_text(stored.value):
                 matches.append(_describe(stored) | (_preview(stored.value) if values else {}))
-        return {"matches": matches, "scanned": scanned, "remaining": remaining, "next": next_name}
+        return {
+            "matches": matches,
+            "scanned": scanned,
+            "remaining": remaining,
+            "next": next_name,
+            "incomplete": self._access.why_incomplete(prefix),
+        }
 
     def _count(self, spans: list[KeySpan]) -> tuple[int, int]:
         """Returns the number of keys in the spans, and the revision at which they were counted."""
@@ -167,5 +187,6 @@ def with_value(response: RangeResult) -> Json | None:
     return {
         **_describe(stored),
         "value": stored.value,
+        "metadata": stored.metadata,
         "lease": f"{stored.lease:x}" if stored.lease else None,
     }

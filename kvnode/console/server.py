@@ -19,7 +19,7 @@ import os
 import re
 import secrets
 import socket
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Annotated, Any, BinaryIO, Self
 
@@ -36,16 +36,16 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Message, Receive, Scope, Send
 
 from kvnode import __version__
-from kvnode.base.codes import Code
-from kvnode.base.errors import CallerError, KvnodeError, PeerError, RequestError, command_line_text
+from kvnode.base.errors import CallerError, KvnodeError
 from kvnode.base.limits import MIB
 from kvnode.base.text.key_names import Key, key_of
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
-from kvnode.console.access import Json, ReadAccess
+from kvnode.console.access import Access, Json
 from kvnode.console.clients import ClientRoutes
 from kvnode.console.cluster import ClusterRoutes
 from kvnode.console.edits import EditRoutes
+from kvnode.console.failures import explain_failure
 from kvnode.console.history import HistoryRoutes
 from kvnode.console.keys import KeyBrowser
 from kvnode.console.leases import LeaseRoutes
@@ -64,6 +64,7 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
 }
 _CLIENT_CLOSED_REQUEST = 499  # as in nginx
+_Method = Callable[..., Json | BinaryIO]
 _Number = Annotated[int, msgspec.Meta(ge=0, lt=(1 << 63) - 1)]
 _LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d+)?")  # any port, for ssh -L
 
@@ -96,7 +97,7 @@ class Console:
         self._read_only = read_only
         self._client = connect("")
         self._urls = [*dict.fromkeys(endpoint.url for endpoint in self._client.endpoints)]
-        self._access = ReadAccess(self._client, user)
+        self._access = Access(self._client, user, read_only)
         self._cluster = ClusterRoutes(self._urls, connect, credentials)
         self._app = Starlette(routes=self._routes())
 
@@ -106,40 +107,37 @@ class Console:
         history = HistoryRoutes(client, self._access)
         leases = LeaseRoutes(client, self._access)
         edits = EditRoutes(client)
-        methods: dict[str, list[Callable[..., Json | BinaryIO]]] = {
-            "GET": [
-                self.session,
-                keys.folder,
-                keys.key,
-                keys.search,
-                history.revisions,
-                history.diff,
-                history.rollback_preview,
-                history.revert_preview,
-                history.export,
-                history.usage,
-                self._cluster.cluster,
-                ClientRoutes(client).clients,
-                leases.leases,
-                leases.locks,
-            ],
-            "POST": [
-                edits.check,
-                edits.save,
-                edits.delete_folder,
-                history.rollback,
-                history.revert,
-            ],
-        }
-        api = [
-            Route(f"/api/{method.__name__}", self._endpoint(method), methods=[verb])
-            for verb in methods
-            for method in methods[verb]
+        one_member_reads: list[_Method] = [
+            self.session,
+            keys.folder,
+            keys.key,
+            keys.search,
+            self._cluster.cluster,
+            ClientRoutes(client).clients,
+        ]
+        quorum_reads: list[_Method] = [
+            history.revisions,
+            history.diff,
+            history.rollback_preview,
+            history.revert_preview,
+            history.export,
+            history.usage,
+            leases.leases,
+            leases.locks,
+        ]
+        posts: list[_Method] = [
+            edits.check,
+            edits.save,
+            edits.delete_folder,
+            history.rollback,
+            history.revert,
         ]
         return [
             Route("/", lambda _: FileResponse(STATIC / "index.html")),
             Mount("/static", StaticFiles(directory=STATIC)),
-            *api,
+            *(self._route("GET", method) for method in one_member_reads),
+            *(self._route("GET", method, needs_quorum=True) for method in quorum_reads),
+            *(self._route("POST", method) for method in posts),
         ]
 
     def __enter__(self) -> Self:
@@ -205,33 +203,25 @@ class Console:
             return PlainTextResponse("This console is read-only.", 403)
         return None
 
-    def _endpoint(
-        self, method: Callable[..., Json | BinaryIO]
-    ) -> Callable[[Request], Awaitable[Response]]:
+    def _route(self, verb: str, method: _Method, needs_quorum: bool = False) -> Route:
         signature = inspect.signature(method, eval_str=True)
 
         async def endpoint(request: Request) -> Response:
             try:
                 arguments = await _arguments(request, signature)
+                if needs_quorum:
+                    await run_in_threadpool(self._access.require_quorum)
                 result = await run_in_threadpool(method, **arguments)
             except ClientDisconnect:
                 return Response(status_code=_CLIENT_CLOSED_REQUEST)
             except (KvnodeError, OSError) as error:
-                return self._failure(error)
+                text, status = explain_failure(error, method.__name__, verb == "POST", self._access)
+                return PlainTextResponse(text, status)
             if isinstance(result, dict):
                 return Response(msgspec.json.encode(result), media_type="application/json")
             return StreamingResponse(_chunks(result), media_type="application/octet-stream")
 
-        return endpoint
-
-    def _failure(self, error: Exception) -> Response:
-        if isinstance(error, RequestError) and error.code == Code.PERMISSION_DENIED:
-            self._access.forget()  # the user's roles may have changed
-            user = self._user or "Your user"
-            return PlainTextResponse(f"{user} has no permission for this.", 403)
-        return PlainTextResponse(
-            command_line_text(error), 503 if isinstance(error, PeerError) else 400
-        )
+        return Route(f"/api/{method.__name__}", endpoint, methods=[verb])
 
 
 async def _arguments(request: Request, signature: inspect.Signature) -> dict[str, Any]:

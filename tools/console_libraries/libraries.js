@@ -5,7 +5,9 @@ import "uplot/dist/uPlot.min.css";
 export { h, render } from "preact";
 export { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 export { html } from "htm/preact";
-export { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
+export {
+  defaultKeymap, deleteCharBackwardStrict, history, historyKeymap, insertNewline,
+} from "@codemirror/commands";
 export { jsonLanguage } from "@codemirror/lang-json";
 export { yamlLanguage } from "@codemirror/lang-yaml";
 export { HighlightStyle, syntaxHighlighting } from "@codemirror/language";

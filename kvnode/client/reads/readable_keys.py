@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
@@ -62,13 +62,18 @@ def require_read_permission(client: Client, key: bytes, range_end: bytes) -> Non
     client.range(key, range_end, count_only=True)
 
 
-def granted_spans(client: Client, user: str) -> list[KeySpan]:
-    """Returns the ranges that a user's roles may read, in order. Errors: the client's."""
+def granted_spans(
+    client: Client, user: str, access: Literal["READ", "WRITE"] = "READ"
+) -> list[KeySpan]:
+    """Returns the ranges that a user's roles may read or write, in order. Errors: the client's."""
+    roles = client.user_get(user).roles
+    if "root" in roles:
+        return [EVERYTHING]
     return merge(
         KeySpan(grant.key, grant.range_end) if grant.range_end else KeySpan.of_key(grant.key)
-        for role in client.user_get(user).roles
+        for role in roles
         for grant in client.role_get(role).permissions
-        if grant.type != "WRITE"
+        if grant.type in (access, "READWRITE")
     )
 
 

@@ -4,11 +4,17 @@ import { useEffect, useState } from "./vendor/libraries.js";
 const TOKEN = new URLSearchParams(location.search).get("token");
 const POLL_MS = 1000;
 const POLL_MS_MAX = 10_000;
+const NO_MESSAGE = "The message was not stored, because only kvnode can store messages.";
 const SERVER_GONE = 0;
 const OLD_TOKEN = 401;
+// failures.py chooses among these.
+export const FORBIDDEN = 403;
+export const NO_QUORUM = 424;
 const UNAVAILABLE = 503;
+const UNKNOWN_OUTCOME = 504;
+export const LOGIN_REFUSED = 511;
 
-// It gets a "write" after each write, with the response as its `detail`.
+// It gets a "write" when there is news of a write. Its `detail` is {path, outcome, reason}.
 export const events = new EventTarget();
 // The user, the endpoints, the version and `read_only`. app.js fills it in before the first view.
 export const session = {};
@@ -16,8 +22,7 @@ export const session = {};
 async function send(name, query, options) {
   const fields = Object.entries({ ...query, token: TOKEN }).filter(([, value]) => value != null);
   const response = await fetch(`/api/${name}?${new URLSearchParams(fields)}`, options).catch(() => {
-    const message = "The console does not respond. Run kvnode ui again, and open the new address."
-      + (options?.writes ? " Then check whether the change was made." : "");
+    const message = "The console does not respond. Run kvnode ui again, and open the new address.";
     throw Object.assign(new Error(message), { status: SERVER_GONE });
   });
   if (response.ok) return response;
@@ -32,19 +37,38 @@ export async function readFile(name, query) {
   return (await send(name, query)).blob();
 }
 
-export async function post(name, fields, { writes } = {}) {
-  return (await send(name, {}, { method: "POST", body: JSON.stringify(fields), writes })).json();
+export async function post(name, fields) {
+  return (await send(name, {}, { method: "POST", body: JSON.stringify(fields) })).json();
 }
 
-export async function write(name, fields) {
-  const result = await post(name, fields, { writes: true });
-  events.dispatchEvent(new CustomEvent("write", { detail: result }));
+// Every write goes through here, so that the user always learns its outcome. `closed` is the abort
+// signal of its dialog. Closing that can't stop the write. But from then on, the outcome is only
+// announced, and the call throws, so that the caller doesn't act on a page that has moved on.
+export async function write(name, fields, closed) {
+  const announce = (outcome, reason) => events.dispatchEvent(
+    new CustomEvent("write", { detail: { path: fields.path, outcome, reason } }));
+  closed.onabort = () => announce("pending");
+  let result;
+  try {
+    result = await post(name, fields);
+  } catch (error) {
+    const isUnknown = [SERVER_GONE, UNKNOWN_OUTCOME].includes(error.status);
+    if (isUnknown || closed.aborted) announce(isUnknown ? "unknown" : "failed", error.message);
+    if (isUnknown) error.message = `The write may have happened, or still may.\n${error.message}`;
+    throw error;
+  } finally {
+    closed.onabort = null;
+  }
+  if (closed.aborted) announce(result.done ? "late" : "refused", result.message_lost && NO_MESSAGE);
+  else announce(result.message_lost && "done", NO_MESSAGE);
+  closed.throwIfAborted();
   return result;
 }
 
 export const isOutage = (error) => [SERVER_GONE, OLD_TOKEN, UNAVAILABLE].includes(error?.status);
+const mayPass = (error) => isOutage(error) || error?.status === NO_QUORUM;
 
-// Waits, but only until the next write. A hidden tab waits until it is shown again.
+// Waits, but only until there is news of a write. A hidden tab waits until it is shown.
 function pause(ms) {
   const done = new AbortController();
   const { signal } = done;
@@ -57,7 +81,8 @@ function pause(ms) {
 }
 
 // Returns {data, error} for a request. Both are undefined while it loads. With `live`, it repeats
-// the request for as long as the component exists. During an outage, the last data stays.
+// the request for as long as the component exists, and otherwise until an outage has passed.
+// During an outage, only keys stay on the page. They are the responses that can be `stale`.
 // While a changed request loads, `previous` is the data of the one before.
 export function useData(name, query = {}, { live = true, backOff = true } = {}) {
   const id = JSON.stringify([name, query]);
@@ -67,11 +92,14 @@ export function useData(name, query = {}, { live = true, backOff = true } = {}) 
     (async () => {
       let data;
       let since;
+      let repeats;
       do {
+        repeats = live;
         const started = performance.now();
         let backOffMs = 0;
         try {
-          const response = await read(name, { ...query, since }, stop.signal);
+          const known = { since, compacted: data?.compacted };
+          const response = await read(name, { ...query, ...known }, stop.signal);
           if (stop.signal.aborted) return;
           since = response.stale ? undefined : response.revision;
           if (backOff) backOffMs = Math.min(3 * (performance.now() - started), POLL_MS_MAX);
@@ -82,11 +110,13 @@ export function useData(name, query = {}, { live = true, backOff = true } = {}) 
         } catch (error) {
           if (stop.signal.aborted) return;
           since = undefined;
-          setState({ id, error, data: isOutage(error) ? data : undefined });
+          repeats ||= mayPass(error);
+          if (!isOutage(error) || data?.stale === undefined) data = undefined;
+          setState({ id, error, data });
         }
         // A slow request is repeated less often, so that the console is no burden on the store.
         await pause(Math.max(POLL_MS, backOffMs));
-      } while (live && !stop.signal.aborted);
+      } while (repeats && !stop.signal.aborted);
     })();
     return () => stop.abort();
   }, [id]);

@@ -3,7 +3,7 @@
 // Views are Preact components, written with htm's templates so that they need no build step.
 // Preact inserts every string as text, and the content security policy forbids any other way.
 import { html, render, useEffect, useRef, useState } from "./vendor/libraries.js";
-import { events, isOutage, read, session, useData } from "./api.js";
+import { LOGIN_REFUSED, events, isOutage, read, session, useData } from "./api.js";
 import { Clients } from "./clients.js";
 import { Cluster } from "./cluster.js";
 import { Folder } from "./folder.js";
@@ -84,16 +84,20 @@ const Alarm = ({ title, members, meaning, remedy }) => html`
     ${meaning}<div class="small mt-1">${withCode(remedy)}</div><//>`;
 
 // Returns the text and the kind of the badge that shows whether the store responds.
-function connectionBadge({ data, error }, alarms) {
+function connectionBadge(data, error, alarms) {
   if (isOutage(error)) return ["Disconnected", "danger"];
+  if (error?.status === LOGIN_REFUSED) return ["Login refused", "danger"];
   if (data?.stale) return ["No quorum", "warning"];
   if (alarms.length) return ["Alarm", "danger"];
-  if (data || error) return ["Live", "success"];
-  return ["Connecting", "secondary"];
+  if (error) return ["Refused", "warning"];
+  return data ? ["Live", "success"] : ["Connecting", "secondary"];
 }
 
-function Header({ section, root, alarms, onSkip }) {
-  const [state, kind] = connectionBadge(root, alarms);
+function Header({ section, root, status, onSkip }) {
+  const alarms = (status.data ?? status.previous)?.alarms ?? [];
+  // The request for the status gives up sooner, so it is the first to notice an outage.
+  const error = root.error ?? (isOutage(status.error) ? status.error : undefined);
+  const [state, kind] = connectionBadge(root.data, error, alarms);
   const [endpoint, ...others] = session.endpoints;
   return html`
     <header>
@@ -115,24 +119,39 @@ function Header({ section, root, alarms, onSkip }) {
         <span class="in-light"><${Icon} name="Moon" /></span>
         <span class="in-dark"><${Icon} name="Sun" /></span><//>
     </header>
-    ${isOutage(root.error) && html`
+    ${isOutage(error) && html`
       <${Banner} kind="danger" title="Disconnected.">What you see may be out of date.
-        <div class="small">${root.error.message}</div><//>`}
-    ${!root.error && root.data?.stale && html`
+        <div class="small">${error.message}</div><//>`}
+    ${error?.status === LOGIN_REFUSED && html`
+      <${Banner} kind="danger" title="Login refused.">${error.message}<//>`}
+    ${!error && root.data?.stale && html`
       <${Banner} kind="warning" title="No quorum.">
-        You see one member's own data, which may be out of date.
-        Nothing can be changed until a majority of the members responds.<//>`}
+        Keys and searches show one member's own data, which may be out of date.${" "}
+        Changes, History, Size, Leases and Locks need a majority of the members.<//>`}
     <div class="alarms">${alarms.map((alarm) => html`<${Alarm} ...${alarm} />`)}</div>`;
 }
 
-function LostMessage() {
-  const [lost, setLost] = useState(false);
-  const onWrite = ({ detail }) => setLost(detail.message_lost);
-  useEffect(() => events.addEventListener("write", onWrite), []);
-  return lost && html`
-    <${Banner} kind="warning" title="The message was not stored.">
-      The change was made, but only kvnode can store messages.${" "}
-      <${Button} onClick=${() => setLost(false)}>Close<//><//>`;
+// What the user must still learn about a write when its dialog is closed.
+const OUTCOMES = {
+  pending: ["The write may still happen.", "It had been sent already when you cancelled."],
+  unknown: ["The write may have happened, or still may.", "Check the history before repeating it."],
+  late: ["The write has happened.", "It had been sent already when you cancelled."],
+  refused: ["The write that you cancelled has not happened."],
+  failed: ["The write that you cancelled has failed."],
+  done: ["The change was made."],
+};
+
+// Each notice stays until it is closed, or until there is other news about the same path.
+function WriteNotices() {
+  const [notices, setNotices] = useState([]);
+  const update = (news) => setNotices((notices) => (
+    [...notices.filter(({ path }) => path !== news.path), news].filter(({ outcome }) => outcome)));
+  useEffect(() => events.addEventListener("write", ({ detail }) => update(detail)), []);
+  return notices.map(({ path, outcome, reason }) => html`
+    <${Banner} key=${path} kind="warning" title=${OUTCOMES[outcome][0]}>
+      ${OUTCOMES[outcome][1]} <span class="name font-monospace mx-2">${path}</span>
+      <${Button} onClick=${() => update({ path })}>Close<//>
+      <div class="small">${reason}</div><//>`);
 }
 
 function App() {
@@ -143,15 +162,14 @@ function App() {
   const page = `${view} ${path}`;
   const root = useData("folder", { path: "" });     // it also shows whether the store responds
   const status = useData("cluster", { scrape: view === "cluster" }, { backOff: false });
-  const alarms = (status.data ?? status.previous)?.alarms ?? [];
   useEffect(() => {
     document.title = `${path || SECTIONS[view] || "Keys"} · kvnode`;
     if (document.activeElement === document.body) main.current.focus();
   }, [page]);
   return html`
-    <${Header} section=${kind ? "folder" : view} root=${root} alarms=${alarms}
+    <${Header} section=${kind ? "folder" : view} root=${root} status=${status}
                onSkip=${() => main.current.focus()} />
-    <${LostMessage} />
+    <${WriteNotices} />
     <div class="panes">
       ${kind && html`<${Tree} root=${root} selected=${{ path, link: link(kind, { path }) }} />`}
       <main key=${page} ref=${main} tabindex="-1">

@@ -2,7 +2,7 @@
 import { html } from "./vendor/libraries.js";
 import { useData } from "./api.js";
 import {
-  Alert, Badge, Button, Empty, Loaded, Meter, Table, duration, number, size,
+  Alert, Badge, Button, Empty, Loaded, Meter, None, Table, duration, number, size,
 } from "./parts.js";
 import { go, link } from "./routes.js";
 
@@ -56,10 +56,11 @@ const Limits = ({ limits }) => html`
         </tr>`)}<//>
   </section>`;
 
-function Load({ query, rows, unlisted, notes }) {
+function Load({ query, rows, unlisted, notes, members, console_name: consoleName }) {
   const { by, sort, depth = "2" } = query;
   if (!rows.length) {
-    return html`<${Empty} icon="Timer" title="No load">
+    const incomplete = members.filter(({ problem }) => problem);
+    return html`<${None} of=${{ incomplete }} icon="Timer" title="No load">
       Nothing was counted in the last few seconds.<//>`;
   }
   const isSampled = by === "prefix" || by === "key";
@@ -73,6 +74,7 @@ function Load({ query, rows, unlisted, notes }) {
       <span class="me-auto">
         ${isSampled ? "These rates are estimated from samples of the last 5 to 10 seconds."
           : "Rates cover the last 5 to 10 seconds on all members. A watch's lag is in revisions."}
+        ${by !== "client" && " They include this console's own requests."}
         ${!sort && " The row that stands out most comes first."}</span>
       ${by === "prefix" && html`Depth<div class="btn-group">${DEPTHS.map((choice) => html`
         <${Button} onClick=${() => go("clients", { ...query, depth: choice })}
@@ -82,7 +84,7 @@ function Load({ query, rows, unlisted, notes }) {
       <${Table} head=${[TABS[by], ...columns.map(heading)]}>${rows.map((row) => html`
         <tr key=${JSON.stringify([row.key, row.user, row.address, row.name])}>
           <td>${isSampled ? html`<span class="name">${row.key}</span>` : html`
-            <${Client} ...${row} />`}</td>
+            <${Client} ...${row} isConsole=${row.name === consoleName} />`}</td>
           ${columns.map((column, at) => html`
             <${Figure} ...${COLUMNS[column]} value=${row[column]} total=${totals[at]} />`)}
         </tr>`)}<//>
@@ -96,10 +98,11 @@ const Figure = ({ title, format, value, total }) => html`
   <td class="figure-cell ${!value && "text-body-tertiary"}">${format(value)}
     <${Meter} label="Share of ${title}" part=${value && value / total} /></td>`;
 
-function Client({ user, address, name, limited }) {
+function Client({ user, address, name, limited, isConsole }) {
   const [first = "(none)", ...others] = [address, user && `user ${user}`, name].filter(Boolean);
   return html`
     <span class="name fw-semibold me-2">${first}</span>
+    ${isConsole && html`<${Badge} kind="info">Console<//> `}
     ${limited && html`<${Badge} kind="warning">Limited<//>`}
     <div class="name small text-body-secondary">${others.join(" · ")}</div>`;
 }

@@ -30,12 +30,13 @@ export function Cluster({ status }) {
 }
 
 function Overview({ members, term, revision, alarms, backup_age: backupAge }) {
+  const none = members.every(responds) ? "None" : "None known";
   const tiles = {
     Members: `${members.filter(responds).length} of ${members.length} up`,
-    Leader: members.find((member) => member.leader)?.name ?? "None",
+    Leader: members.find((member) => member.leader)?.name ?? none,
     Revision: revision,
     "Raft term": term,
-    Alarms: alarms.length || "None",
+    Alarms: alarms.length || none,
     "Last backup": backupAge === null ? "None known" : `${duration(backupAge)} ago`,
   };
   return html`<dl class="tiles">${Object.entries(tiles).map(([name, value]) => html`

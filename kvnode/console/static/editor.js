@@ -3,10 +3,11 @@
 // Each one lives in a shadow root. There CodeMirror adopts style sheets instead of adding <style>
 // elements, which the content security policy forbids.
 import {
-  EditorState, EditorView, HighlightStyle, MergeView, defaultKeymap, highlightSpecialChars, history,
-  historyKeymap, html, jsonLanguage, keymap, lineNumbers, syntaxHighlighting, tags, useLayoutEffect,
-  useMemo, useRef, useState, yamlLanguage,
+  EditorState, EditorView, HighlightStyle, MergeView, defaultKeymap, deleteCharBackwardStrict,
+  highlightSpecialChars, history, historyKeymap, html, insertNewline, jsonLanguage, keymap,
+  lineNumbers, syntaxHighlighting, tags, useLayoutEffect, useMemo, useRef, useState, yamlLanguage,
 } from "./vendor/libraries.js";
+import { withChanges } from "./line_endings.js";
 import { Button } from "./parts.js";
 import {
   FORMATS, HEX_LINE_BYTES, formatToShow, guessFormat, toReadable, toText,
@@ -35,14 +36,25 @@ const THEME = EditorView.theme({
 });
 const offset = (line) => ((line - 1) * HEX_LINE_BYTES).toString(16).padStart(6, "0");
 
-function extensions(format, label, { editable }) {
+// By default, these keys would also add or remove spaces around the cursor.
+const PLAIN_KEYS = keymap.of([
+  { key: "Enter", run: insertNewline, shift: insertNewline },
+  { key: "Backspace", run: deleteCharBackwardStrict, shift: deleteCharBackwardStrict },
+]);
+const BOM = "\ufeff";
+// A BOM is only one at the very start, so the cursor stays behind it.
+const CURSOR_AFTER_BOM = EditorState.transactionFilter.of((transaction) => (
+  transaction.newSelection.main.to === 0 && transaction.newDoc.sliceString(0, 1) === BOM
+    ? [transaction, { selection: { anchor: 1 }, sequential: true }] : transaction));
+// With only \n between the lines, a carriage return is a visible character.
+const READ_ONLY = [EditorState.readOnly.of(true), EditorState.lineSeparator.of("\n")];
+
+function extensions(format, label) {
   return [
     THEME, COLORS, highlightSpecialChars(), history(), EditorView.lineWrapping,
     keymap.of([...defaultKeymap.filter(({ key }) => key !== "Mod-Enter"), ...historyKeymap]),
     lineNumbers(format === "hex" ? { formatNumber: offset } : {}),
     { json: jsonLanguage, yaml: yamlLanguage, kubernetes: yamlLanguage }[format] ?? [],
-    EditorState.lineSeparator.of("\n"),     // so a carriage return stays in the text
-    EditorState.readOnly.of(!editable),
     EditorView.contentAttributes.of({ "aria-label": label }),
   ];
 }
@@ -59,25 +71,48 @@ function useShadowView(create, inputs) {
   return [host, view];
 }
 
-// With `onChange` it is an editor, and `text` is only the first text of each format.
-export function Code({ text, format, focus, onChange }) {
+export function Code({ text, format }) {
   const [host, view] = useShadowView((place) => new EditorView({
-    ...place, doc: text, extensions: [
-      extensions(format, "Value", { editable: Boolean(onChange) }),
-      EditorView.updateListener.of((update) => update.docChanged && onChange?.(update.state.doc)),
-    ],
+    ...place, doc: text, extensions: [extensions(format, "Value"), READ_ONLY],
   }), [format]);
-  useLayoutEffect(() => {
-    if (focus) view.current.focus();
-  }, []);
   useLayoutEffect(() => {
     const { doc } = view.current.state;
     const { scrollTop } = view.current.scrollDOM;
-    if (onChange || String(doc) === text) return;
+    if (String(doc) === text) return;
     view.current.dispatch({ changes: { from: 0, to: doc.length, insert: text } });
     view.current.scrollDOM.scrollTop = scrollTop;
   }, [text]);
-  return html`<div ref=${host} class="code ${onChange && "editing"}" />`;
+  return html`<div ref=${host} class="code" />`;
+}
+
+// Edits `text`, which is read again only for another format. The ref `editor` gets two functions:
+// `read()` returns the edited text, and `replace(convert)` converts it in one undoable step.
+export function Editor({ text, format, focus, editor, onChange }) {
+  const [host, view] = useShadowView((place) => {
+    let changes;
+    const onUpdate = EditorView.updateListener.of((update) => {
+      changes = changes.compose(update.changes);
+      if (update.docChanged) onChange();
+    });
+    const view = new EditorView({
+      ...place, doc: text, selection: { anchor: text.startsWith(BOM) ? 1 : 0 },
+      extensions: [PLAIN_KEYS, extensions(format, "Value"), CURSOR_AFTER_BOM, onUpdate],
+    });
+    changes = view.state.changes();
+    editor.current = {
+      read: () => withChanges(text, changes),
+      replace(convert) {
+        const { doc } = view.state;
+        view.dispatch({ changes: { from: 0, to: doc.length, insert: convert(String(doc)) } });
+        view.focus();
+      },
+    };
+    return view;
+  }, [format]);
+  useLayoutEffect(() => {
+    if (focus) view.current.focus();
+  }, []);
+  return html`<div ref=${host} class="code editing" />`;
 }
 
 // Two values side by side. A value is null if the key does not exist.
@@ -97,7 +132,7 @@ export function Diff({ path, before, after, titles }) {
   }, [...values, wantsExact]);
   const [host] = useShadowView((place) => {
     const [a, b] = texts.map((doc, side) => (
-      { doc, extensions: extensions(format, titles[side], { editable: false }) }));
+      { doc, extensions: [extensions(format, titles[side]), READ_ONLY] }));
     return new MergeView({
       ...place, a, b, collapseUnchanged: {}, diffConfig: { scanLimit: 5000, timeout: 500 },
     });

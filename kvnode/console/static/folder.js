@@ -2,7 +2,7 @@
 import { html, useRef, useState } from "./vendor/libraries.js";
 import { readFile, session, useData, write } from "./api.js";
 import {
-  Alert, Button, Dialog, Empty, Heading, Icon, Loaded, Stamp, Table, counted, download, size,
+  Alert, Button, Dialog, Empty, Heading, Icon, Loaded, None, Stamp, Table, counted, download, size,
 } from "./parts.js";
 import { ancestors, go, link, parentOf } from "./routes.js";
 import { isFolder, linkTo, nameIn } from "./tree.js";
@@ -11,15 +11,15 @@ import { isBinary, maybeKind, maybeText } from "./values.js";
 export function Folder({ path = "", start }) {
   const folder = useData("folder", { path, start, values: true });
   const [Open, setOpen] = useState(null);
-  const hasKeys = folder.data?.count > 0;
+  const { count, incomplete, writable = "none" } = folder.data ?? {};
   return html`
     <${Heading} kind="folder" path=${path} tab="folder">
       <${Button} icon="Search" href=${link("search", { prefix: path })}>Search<//>
-      ${hasKeys && folder.data.whole && html`
+      ${count > 0 && !incomplete.length && html`
         <${Button} icon="Download" onClick=${() => setOpen(() => Export)}>Export<//>`}
-      ${!session.read_only && html`
-        ${hasKeys && path && html`
-          <${Button} icon="Trash2" onClick=${() => setOpen(() => Delete)}>Delete folder<//>`}
+      ${count > 0 && path && writable === "all" && html`
+        <${Button} icon="Trash2" onClick=${() => setOpen(() => Delete)}>Delete folder<//>`}
+      ${writable !== "none" && html`
         <${Button} icon="Plus" kind="primary" href=${link("new", { path })}>New key<//>`}
     <//>
     <${Loaded} from=${folder}>${(data) => {
@@ -28,8 +28,9 @@ export function Folder({ path = "", start }) {
           ${session.user} may not read any key here.<//>`;
       }
       if (!data.count) {
-        return html`<${Empty} icon="Folder" title=${path ? "This folder is empty" : "No keys yet"}>
-          Keys appear here as soon as they are written.<//>`;
+        return html`
+          <${None} of=${data} icon="Folder" title=${path ? "This folder is empty" : "No keys yet"}>
+            Keys appear here as soon as they are written.<//>`;
       }
       return html`
         <${EntryTable} folder=${path} entries=${data.entries} />
@@ -95,9 +96,9 @@ function Delete({ path, onClose }) {
   const message = useRef("");
   const folder = useData("folder", { path, attempt }, { live: false });
   const { count, revision } = folder.data ?? {};
-  async function remove() {
+  async function remove(closed) {
     const fields = { path, counted_at: revision, message: message.current };
-    const { done } = await write("delete_folder", fields);
+    const { done } = await write("delete_folder", fields, closed);
     if (done) go("folder", { path: parentOf(path) });
     else setAttempt(attempt + 1);
   }
@@ -106,7 +107,9 @@ function Delete({ path, onClose }) {
                action=${count > 0 && `Delete ${counted(count, "key")}`} message=${message}>
       ${attempt > 0 && html`<${Alert}>Keys were written meanwhile, so nothing was deleted.<//>`}
       <${Loaded} from=${folder}>${() => html`
-        <p class="mb-0">This deletes <strong>${counted(count, "key")}</strong> in${" "}
-          <strong class="name">${path}</strong> and its subfolders.</p>`}<//>
+        <p>This deletes <strong>${counted(count, "key")}</strong> in${" "}
+          <strong class="name">${path}</strong> and its subfolders.</p>
+        <p class="form-text mb-0">Until the next compaction, you can revert this in History.
+          ${" "}Keys whose lease has ended by then don't come back.</p>`}<//>
     <//>`;
 }

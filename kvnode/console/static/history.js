@@ -5,10 +5,11 @@ import { Diff } from "./editor.js";
 import { Export } from "./folder.js";
 import { Review } from "./key.js";
 import { Alert, Badge, Button, Dialog, Empty, Heading, Loaded, Stamp, number } from "./parts.js";
-import { folderOf, go, link } from "./routes.js";
+import { go, link } from "./routes.js";
 
 const ACTIONS = { added: "success", changed: "warning", deleted: "danger" };
 const PAGE = 100;
+const MORE_FACTOR = 10;     // each longer preview compares the whole folder again
 const OPEN_DIFFS = 3;
 const CURRENT_REVISION = 0;
 const total = (summary) => summary.added + summary.changed + summary.deleted;
@@ -16,10 +17,12 @@ const total = (summary) => summary.added + summary.changed + summary.deleted;
 const subject = (stamp) => stamp?.message.split("\n")[0];
 const body = (stamp) => stamp?.message.slice(subject(stamp).length).trim();
 
-// `kind` is "key" or "folder". Without `from` and `to`, it shows the newest change.
+// `kind` is "key" or "folder". Without `from` and `to`, it shows the change that was the
+// newest when it was opened.
 export function History({ kind, path = "", from, to }) {
   const [limit, setLimit] = useState(PAGE);
   const [dialog, setDialog] = useState(null);
+  const firstShown = useRef();
   const isKey = kind === "key";
   const found = useData("revisions", { path, folder: !isKey, limit });
   const view = `${kind}-history`;
@@ -28,23 +31,36 @@ export function History({ kind, path = "", from, to }) {
     event.preventDefault();
     go(view, { path, ...Object.fromEntries(new FormData(event.target)) });
   }
-  function content({ revisions, more, compacted, partial }) {
+  function content({ revisions, more, compacted, partial, writable }) {
     if (partial) {
       return html`<${Empty} icon="Lock" title="No history for this folder">
         ${session.user} may not read all of it. Open one of its subfolders or keys.<//>`;
     }
     const note = compacted > 0 && `The history before revision ${compacted} has been compacted.`;
-    if (!revisions.length && !to) {
-      return html`<${Empty} icon="Undo2" title="No changes">
+    // The selection moves only if the user moves it, or if a compaction has removed it.
+    const newer = [to ?? firstShown.current, revisions[0]?.revision]
+      .map(Number).find((revision) => revision >= compacted);
+    firstShown.current = to ? undefined : newer;
+    if (newer === undefined) {
+      return html`<${Empty} icon="Undo2" title=${note ? "No changes are left" : "No changes"}>
         ${note || "Nothing has been written here."}<//>`;
     }
-    const newer = Number(to ?? revisions[0].revision);
-    const older = Number(from ?? Math.max(newer - 1, compacted, 1));
+    const older = Math.max(from ?? newer - 1, compacted, 1);
+    const mayUndo = writable === "all";
     // A rollback to the newest revision would change nothing. There the button undoes the diff.
     const target = newer >= revisions[0]?.revision ? older : newer;
     // The list already knows the changes of a single revision. A comparison reads the whole folder.
     const known = older === newer - 1 && revisions.find((entry) => entry.revision === newer);
     const open = (Open, revision) => () => setDialog({ Open, revision });
+    function difference() {
+      if (older === compacted && newer === compacted) {
+        return html`<${Empty} icon="Undo2" title="The previous values have been compacted">
+          So this change can't be shown or reverted.<//>`;
+      }
+      return known && !isKey
+        ? html`<${Changes} folder=${path} summary=${known} ...${{ older, newer }} />`
+        : html`<${isKey ? KeyDiff : FolderDiff} ...${{ path, older, newer }} />`;
+    }
     return html`
       <div class="history">
         <div>
@@ -61,29 +77,23 @@ export function History({ kind, path = "", from, to }) {
             </form>
             ${!isKey && html`
               <${Button} icon="Download" onClick=${open(Export, newer)}>Export ${newer}<//>`}
-            ${path && !session.read_only && html`
+            ${path && mayUndo && html`
               <${Button} kind="outline-danger"
                          onClick=${open(isKey ? RestoreKey : Rollback, target)}>
                 Roll back all after ${target}<//>`}
           </div>
           ${known && html`
-            <${RevisionHeading} stamp=${known.stamp} onRevert=${open(Revert, newer)} />`}
-          ${known && !isKey
-            ? html`<${Changes} folder=${path} summary=${known} ...${{ older, newer }} />`
-            : html`<${isKey ? KeyDiff : FolderDiff} ...${{ path, older, newer }} />`}
+            <${RevisionHeading} stamp=${known.stamp} onRevert=${mayUndo && open(Revert, newer)} />`}
+          ${difference()}
         </div>
       </div>`;
-  }
-  function done() {
-    onClose();
-    go(view, { path });
   }
   return html`
     <${Heading} kind=${kind} path=${path} tab=${view} />
     <${Loaded} from=${{ ...found, data: found.data ?? found.previous }}>${content}<//>
     ${dialog && html`
-      <${dialog.Open} path=${path} revision=${dialog.revision}
-                      onClose=${onClose} onDone=${done} />`}`;
+      <${dialog.Open} path=${path} folder=${!isKey} revision=${dialog.revision}
+                      onClose=${onClose} onDone=${onClose} />`}`;
 }
 
 const RevisionList = ({ revisions, more, view, path, isKey, selected, onMore }) => html`
@@ -107,7 +117,7 @@ const RevisionHeading = ({ stamp, onRevert }) => html`
   <div class="toolbar">
     <div class="me-auto"><div class="name fw-semibold">${subject(stamp)}</div>
       <${Stamp} stamp=${stamp} /></div>
-    ${!session.read_only && html`
+    ${onRevert && html`
       <${Button} icon="Undo2" onClick=${onRevert}>Revert only this change<//>`}
   </div>
   ${body(stamp) && html`<p class="name">${body(stamp)}</p>`}`;
@@ -139,20 +149,22 @@ function KeyDiff({ path, older, newer, deleted, titles }) {
 
 function FolderDiff({ path, older, newer }) {
   const diff = useData("diff", { path, old: older, new: newer }, { live: false });
-  return html`<${Loaded} from=${diff}>
-    ${(summary) => html`<${Changes} folder=${path} ...${{ summary, older, newer }} />`}<//>`;
+  return html`<${Loaded} from=${diff}>${(summary) => html`
+    <${Changes} folder=${path} ...${{ summary, older, newer }} />
+    <p class="form-text">A comparison of revisions leaves out keys with a lease.</p>`}<//>`;
 }
 
-function Changes({ summary, ...rest }) {
+// With `onMore`, it has a button for the keys that the summary does not list.
+function Changes({ summary, onMore, ...rest }) {
   const unlisted = total(summary) - summary.keys.length;
-  if (!total(summary)) {
-    return html`<${Empty} icon="Folder" title="No difference">Keys with a lease are left out.<//>`;
-  }
+  if (!total(summary)) return html`<${Empty} icon="Folder" title="No difference" />`;
   return html`
     <div class="toolbar"><${Counts} summary=${summary} /></div>
     ${summary.keys.map((change, at) => html`
       <${Change} key=${change.path} opened=${at < OPEN_DIFFS} ...${change} ...${rest} />`)}
-    ${unlisted > 0 && html`<p class="form-text">And ${number(unlisted)} more.</p>`}`;
+    ${unlisted > 0 && html`
+      <p class="form-text">And ${number(unlisted)} more.${" "}
+        ${onMore && html`<${Button} onClick=${onMore}>Show more<//>`}</p>`}`;
 }
 
 function Change({ folder, path, action, opened, ...rest }) {
@@ -168,12 +180,15 @@ function Change({ folder, path, action, opened, ...rest }) {
 function RestoreKey({ path, revision, ...rest }) {
   const versions = useVersions(path, CURRENT_REVISION, revision);
   const [now, then] = versions.data || [];
-  if (then?.lease && !now) {
-    return html`<${Dialog} title="This key can't be restored" ...${rest}>
-      It had a lease. Without one it would stay for ever, and might block a lock.<//>`;
+  if (then?.lease) {
+    return html`<${Dialog} title="This key can't be rolled back" ...${rest}>
+      It had a lease at revision ${revision}, so a rollback leaves it as it is.${" "}
+      Without that lease it would stay for ever, and might block a lock.<//>`;
   }
+  const metadata = then && then.metadata !== (now?.metadata ?? "") ? then.metadata : undefined;
   return versions.data
-    ? html`<${Review} path=${path} stored=${now} value=${then?.value ?? null} ...${rest} />`
+    ? html`<${Review} ...${{ path, metadata }} stored=${now} value=${then?.value ?? null}
+                      ...${rest} />`
     : html`<${Dialog} wide title="Roll back" ...${rest}><${Loaded} from=${versions} /><//>`;
 }
 
@@ -181,35 +196,45 @@ const Rollback = ({ revision, ...rest }) => html`
   <${Undo} request="rollback" query=${{ to: revision }} restored=${revision} action="Roll back"
            title="Roll back everything after revision ${revision}?" ...${rest} />`;
 
-const Revert = ({ path, revision, ...rest }) => html`
-  <${Undo} request="revert" query=${{ revision }} restored=${revision - 1} action="Revert"
-           title="Revert only revision ${revision}?" path=${folderOf(path)} ...${rest} />`;
+const Revert = ({ revision, folder, ...rest }) => html`
+  <${Undo} request="revert" query=${{ revision, folder }} restored=${revision - 1} action="Revert"
+           title="Revert only revision ${revision}?" ...${rest} />`;
 
 // Previews a rollback or a revert, and writes exactly that. Keys get their values of `restored`.
 function Undo({ request, query, restored, action, title, path, onDone, onClose }) {
-  const [attempt, setAttempt] = useState(0);
+  // `refusal` is why the last attempt wrote nothing.
+  const [{ attempt, refusal }, setState] = useState({ attempt: 0 });
+  const [limit, setLimit] = useState(PAGE);
   const message = useRef("");
   const fields = { ...query, path };
-  const preview = useData(`${request}_preview`, { ...fields, attempt }, { live: false });
-  async function apply() {
-    const { done } = await write(
-      request, { ...fields, previewed_at: preview.data.revision, message: message.current });
-    if (done) onDone();
-    else setAttempt(attempt + 1);
+  const preview = useData(`${request}_preview`, { ...fields, limit, attempt }, { live: false });
+  const maySplit = Boolean(preview.data?.too_large || refusal?.too_large);
+  async function apply(closed) {
+    const result = await write(request, {
+      ...fields, previewed_at: preview.data.revision, message: message.current, may_split: maySplit,
+    }, closed);
+    if (result.done) onDone();
+    else setState({ attempt: attempt + 1, refusal: result });
   }
+  const label = maySplit ? `${action} in several revisions` : action;
   return html`
     <${Dialog} wide kind="danger" onConfirm=${apply} ...${{ title, message, onClose }}
-               action=${preview.data?.keys?.length > 0 && action}>
-      ${attempt > 0 && html`
-        <${Alert}>The folder has changed, so nothing was written. This preview is new.<//>`}
+               action=${preview.data?.keys?.length > 0 && label}>
+      ${refusal && html`<${Alert}>${refusal.too_large
+        ? "The store has refused so large a revision, so nothing was written."
+        : "Keys have changed, so nothing was written. This preview is new."}<//>`}
       <${Loaded} from=${preview}>${({ conflicts, ...summary }) => (conflicts ? html`
-        <${Alert}>These keys have changed since. Edit them instead, or roll back to an earlier
-          revision, which undoes the later changes too.
+        <${Alert}>These keys have changed since. Edit them instead, or roll back to an${" "}
+          earlier revision, which undoes the later changes too.
           ${conflicts.map((line) => html`<div>${line}</div>`)}<//>` : html`
-        <p>These changes to <strong class="name">${path || "the whole store"}</strong> are written
-          as one new revision. No other key is touched.</p>
+        <p>This makes these changes to <strong class="name">${path || "the whole store"}</strong>
+          ${!maySplit && " in one new revision"}. No other key is touched.</p>
+        ${maySplit && html`<${Alert}>
+          Unless the store accepts so much in one revision, they are written in several.${" "}
+          Until the last one, other clients see only some of the changes.<//>`}
         ${summary.warnings.map((warning) => html`<${Alert}>${warning}<//>`)}
         <${Changes} folder=${path} summary=${summary} older=${summary.revision} newer=${restored}
-                    titles=${["Now", `After the ${request}`]} />`)}<//>
+                    titles=${["Now", `After the ${request}`]}
+                    onMore=${() => setLimit(limit * MORE_FACTOR)} />`)}<//>
     <//>`;
 }

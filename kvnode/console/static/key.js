@@ -1,8 +1,8 @@
 // A key: its value, its editor, and the review that comes before every write.
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/libraries.js";
-import { post, session, useData, write } from "./api.js";
-import { Code, Diff, Formats } from "./editor.js";
-import { indented, isEvenlySpaced, spacedLike } from "./json.js";
+import { post, read, session, useData, write } from "./api.js";
+import { Code, Diff, Editor, Formats } from "./editor.js";
+import { indented, isJson } from "./json.js";
 import { Alert, Button, Dialog, Empty, Heading, Loaded, Stamp, download, size } from "./parts.js";
 import { ancestors, folderOf, go, leaving, link } from "./routes.js";
 import {
@@ -18,7 +18,7 @@ export function Key({ path = "", format }) {
   return html`
     <${Heading} kind="key" path=${path} tab="key">
       ${stored && html`<${Button} icon="Download" onClick=${save}>Download<//>`}
-      ${stored && !session.read_only && html`
+      ${stored && found.data.writable === "all" && html`
         <${Button} icon="Trash2" onClick=${() => setDeleting(stored)}>Delete<//>
         <${Button} icon="Pencil" kind="primary" href=${link("edit", { path })}>Edit<//>`}
     <//>
@@ -60,31 +60,36 @@ export function EditKey({ path = "" }) {
   const found = useData("key", { path }, { live: false });
   return html`
     <${Heading} kind="key" path=${path} />
-    <${Loaded} from=${found}>${({ key }) => html`<${Form} path=${path} stored=${key} />`}<//>`;
+    <${Loaded} from=${found}>${({ key, writable }) => (writable === "all"
+      ? html`<${Form} path=${path} stored=${key} />`
+      : html`<${Empty} icon="Lock" title="Access refused">
+          ${session.user} has no write permission for this key.<//>`)}<//>`;
 }
 
 export const NewKey = ({ path = "" }) => html`
   <h1 class="h4 mb-3">New key</h1>
   <${Form} path=${path} stored=${null} />`;
 
-// Returns the editor's first text. `line` is the value's own text, if that is JSON on one line.
 function toEditor(value, format) {
-  const exact = toText(value, format);
-  const text = format === "json" && exact ? indented(exact) : exact;
+  const text = toText(value, format);
   if (text === null) throw new Error("This value is not UTF-8, so it can be edited only as hex.");
-  return { format, text, line: text === exact ? null : exact };
+  return { format, text };
+}
+
+// Keeps what surrounds the JSON, such as a BOM and the last line ending.
+function indentJson(text) {
+  if (!isJson(text.trim())) throw new Error("Only valid JSON can be indented.");
+  return text.replace(/\S.*\S/s, indented);
 }
 
 // `stored` is the key as it was when editing began, or null for a new key.
 function Form({ path: firstPath, stored }) {
   const [path, setPath] = useState(firstPath);
-  const [{ format, text, line }, setShown] = useState(
+  const [{ format, text }, setShown] = useState(
     () => toEditor(stored?.value ?? "", guessFormat(path, stored?.value)));
-  const [keepsLine, setKeepsLine] = useState(true);
-  const joins = line !== null && keepsLine;
   const [review, setReview] = useState(null);
   const [error, setError] = useState(null);
-  const edited = useRef(text);
+  const editor = useRef(null);
   const name = useRef(null);
   useEffect(() => {
     name.current?.focus();
@@ -96,27 +101,22 @@ function Form({ path: firstPath, stored }) {
   // Calls `action` with the editor's value, and shows the error of either.
   async function withValue(action) {
     try {
-      const typed = String(edited.current);
-      await action(fromText(joins ? spacedLike(line, typed) : typed, format));
+      await action(fromText(editor.current.read(), format));
       setError(null);
     } catch (error) {
       setError(error);
     }
   }
   function pick(picked) {
-    if (picked === format) return;
-    withValue((value) => {
-      const shown = toEditor(value, picked);
-      edited.current = shown.text;
-      setShown(shown);
-    });
+    if (picked !== format) withValue((value) => setShown(toEditor(value, picked)));
   }
   function submit(event) {
     event.preventDefault();
     withValue(async (value) => {
       const expected = formatToCheck(path, format, stored?.value, value);
       const checked = await post("check", { path, value, format: expected });
-      setReview({ ...checked, value, expected, spacing: joins && spacingWarning(line, value) });
+      const current = stored ?? (await read("key", { path })).key;
+      setReview({ ...checked, value, expected, current });
     });
   }
   function done() {
@@ -135,74 +135,78 @@ function Form({ path: firstPath, stored }) {
         <p class="form-text">
           A slash separates folders. Write any byte as \\xNN, and a backslash as \\\\.</p>`}
       <div class="toolbar"><span class="me-auto">Value</span>
+        ${format === "json" && html`
+          <${Button} title="Spread JSON that is on one line over several lines"
+                     onClick=${() => withValue(() => editor.current.replace(indentJson))}>
+            Indent<//>`}
         <${Formats} format=${format} onPick=${pick} /></div>
-      <${Code} text=${text} format=${format} focus=${Boolean(stored)} onChange=${(doc) => {
-        edited.current = doc;
-        leaving.unsaved = true;
-      }} />
+      <${Editor} ...${{ text, format, editor }} focus=${Boolean(stored)}
+                 onChange=${() => (leaving.unsaved = true)} />
       ${error && html`<${Alert} kind="danger">${error.message}<//>`}
       <div class="toolbar">
         <${Button} type="submit" kind="primary" title="Ctrl+Enter">Review and save<//>
         <${Button} href=${link(stored ? "key" : "folder", { path: firstPath })}>Cancel<//>
-        ${line !== null && html`
-          <label class="form-check mb-0 ms-2">
-            <input class="form-check-input" type="checkbox" checked=${keepsLine}
-                   onChange=${() => setKeepsLine(!keepsLine)} />Save it on one line, as it was
-          </label>`}
       </div>
     </form>
     ${review && html`
-      <${Review} path=${review.path} stored=${stored} value=${review.value} onDone=${done}
-                 onClose=${() => setReview(null)}>
-        <${ValueWarnings} ...${review} />
+      <${Review} path=${review.path} stored=${review.current} value=${review.value} isNew=${!stored}
+                 onDone=${done} onClose=${() => setReview(null)}>
+        ${review.problems.length > 0 && html`
+          <${Alert}><strong>The new value is not valid ${FORMATS[review.expected]}.</strong>
+            ${review.problems.map((problem) => html`<div>${problem}</div>`)}<//>`}
       <//>`}`;
 }
 
-const ValueWarnings = ({ problems, expected, spacing }) => html`
-  ${problems.length > 0 && html`
-    <${Alert}><strong>The new value is not valid ${FORMATS[expected]}.</strong>
-      ${problems.map((problem) => html`<div>${problem}</div>`)}<//>`}
-  ${spacing && html`<${Alert}>${spacing}<//>`}`;
-
-// Returns a warning if a value that was one line of JSON does not keep its spacing.
-function spacingWarning(line, value) {
-  const text = maybeText(value);
-  if (text.trim().includes("\n")) return "It is saved on several lines, as you see it.";
-  return text !== line && !isEvenlySpaced(line)
-    && "The spacing was uneven, and saving makes it even. To keep it, edit the value as Text.";
-}
-
 // Returns the title of a review, and the label of its button.
-function reviewTexts({ conflict, deletes }) {
+function reviewTexts({ isSame, exists, conflict, deletes }) {
+  if (isSame) return ["Nothing was changed"];
+  if (exists) return ["This key already exists", "Replace with mine"];
   if (conflict) {
-    return ["Someone else has changed this key", deletes ? "Delete anyway" : "Replace with mine"];
+    return ["This key has changed meanwhile", deletes ? "Delete anyway" : "Replace with mine"];
   }
   return deletes ? ["Delete this key?", "Delete"] : ["Review the change", "Save"];
 }
 
+// A write keeps the lease that the key has now. That need not be the one that the user saw.
+function leaseWarning(earlier, now) {
+  if (now) return `The key keeps its lease ${now}, and is deleted when that ends.`;
+  return earlier && `The key's lease ${earlier} has ended, or was removed. `
+    + "Saving makes the key permanent.";
+}
+
 // Shows a write as a diff, and makes it only if the key is still as the diff shows it.
-// `stored` is null if the key does not exist. `value` is null to delete it.
-export function Review({ path, stored: firstStored, value, onDone, onClose, children }) {
+// `stored` is null if the key does not exist. `value` is null to delete it. `isNew` says that the
+// user means to create the key. Without `metadata`, the key keeps its own.
+export function Review(
+  { path, stored: firstStored, value, metadata, isNew, onDone, onClose, children },
+) {
   const [{ stored, conflict }, setState] = useState({ stored: firstStored });
   const before = stored?.value ?? null;
   const deletes = value === null;
+  const isSame = before === value && metadata === undefined;
+  const exists = isNew && stored;
+  const lease = !deletes && !isSame && leaseWarning(firstStored?.lease, stored?.lease);
   const message = useRef("");
-  async function save() {
-    const seen = stored?.modified ?? 0;
-    const result = await write("save", { path, value, seen, message: message.current });
+  async function save(closed) {
+    const fields = { path, value, metadata, seen: stored?.modified ?? 0, message: message.current };
+    const result = await write("save", fields, closed);
     if (result.done) onDone();
     else setState({ stored: result.key, conflict: true });
   }
-  const [title, action] = reviewTexts({ conflict, deletes });
+  const [title, action] = reviewTexts({ isSame, exists, conflict, deletes });
+  const stamp = stored?.stamp && html`<${Stamp} stamp=${stored.stamp} />${stored.stamp.message}`;
   // After a conflict it is a new dialog. So a second Enter can't overwrite anything.
   return html`
-    <${Dialog} key=${conflict && (stored?.modified ?? 0)} wide title=${title} onConfirm=${save}
-               onClose=${onClose} action=${before !== value && action} message=${message}
-               kind=${conflict || deletes ? "danger" : "primary"}>
-      ${conflict && html`
-        <${Alert}>Nothing was written. Compare the store's version with yours.
-          ${stored?.stamp && html`<${Stamp} stamp=${stored.stamp} />${stored.stamp.message}`}<//>`}
-      ${before === value && html`<${Alert} kind="info">There is no difference.<//>`}
+    <${Dialog} key=${conflict && (stored?.modified ?? 0)} wide onConfirm=${save}
+               ...${{ title, action, message, onClose }}
+               kind=${conflict || exists || deletes ? "danger" : "primary"}>
+      ${isSame && html`
+        <${Alert} kind="info">
+          ${deletes ? "The key does not exist." : "The key already exists with this value."}
+          ${conflict && message.current && " Your message was not stored."}${stamp}<//>`}
+      ${!isSame && (conflict || exists) && html`
+        <${Alert}>Nothing was written. Compare the store's version with yours.${stamp}<//>`}
+      ${lease && html`<${Alert} kind=${stored?.lease ? "info" : "warning"}>${lease}<//>`}
       ${children}
       <p class="name fw-semibold">${path}</p>
       <${Diff} path=${path} before=${before} after=${value}

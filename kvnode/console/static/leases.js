@@ -2,17 +2,28 @@
 import { html } from "./vendor/libraries.js";
 import { useData } from "./api.js";
 import {
-  Alert, Badge, Button, Empty, KeyLink, Loaded, Meter, Table, counted, duration, number,
+  Badge, Button, KeyLink, Loaded, Meter, None, Table, counted, duration, number,
 } from "./parts.js";
 import { link } from "./routes.js";
 
 const LeaseLink = ({ id, children }) => html`
   <a class=${!children && "font-monospace"} href=${link("leases", { id })}>${children ?? id}</a>`;
 
+function LeaseKeys({ id, keys, count, has_unreadable_keys: hasUnreadable }) {
+  const note = hasUnreadable ? "Keys that you may not read" : !count && "None";
+  return html`
+    ${keys.map((path) => html`<div><${KeyLink} path=${path} /></div>`)}
+    ${count > keys.length && html`
+      <${LeaseLink} id=${id}>and ${number(count - keys.length)} more<//>`}
+    <div class="text-body-secondary">${note}</div>`;
+}
+
 export function Leases({ id, skip }) {
+  const found = useData("leases", { id, skip });
+  const none = skip ? "No further leases" : "No leases";
   return html`
     <h1 class="h4 mb-3">${id ? `Lease ${id}` : "Leases"}</h1>
-    <${Loaded} from=${useData("leases", { id, skip })}>${({ leases, count, next }) => html`
+    <${Loaded} from=${found}>${({ leases, count, next }) => html`
       ${leases.length ? html`
         <${Table} stacked head=${["Lease", "Time left", "Keys"]}>${leases.map((lease) => html`
           <tr key=${lease.id}>
@@ -20,14 +31,9 @@ export function Leases({ id, skip }) {
             <td><div class="small mb-1">
                 ${duration(Math.max(lease.ttl, 0))} of ${duration(lease.granted)}</div>
               <${Meter} label="Time left" part=${lease.ttl / lease.granted} /></td>
-            <td class="lease-keys">
-              ${lease.keys.map((path) => html`<div><${KeyLink} path=${path} /></div>`)}
-              ${!lease.count && html`<span class="text-body-secondary">None</span>`}
-              ${lease.count > lease.keys.length && html`
-                <${LeaseLink} id=${lease.id}>
-                  and ${number(lease.count - lease.keys.length)} more<//>`}</td>
+            <td class="lease-keys"><${LeaseKeys} ...${lease} /></td>
           </tr>`)}<//>` : html`
-        <${Empty} icon="Timer" title=${id ? "This lease has ended" : "No leases"}>
+        <${None} of=${found.data} icon="Timer" title=${id ? "This lease has ended" : none}>
           A lease deletes its keys when its client stops renewing it.<//>`}
       <div class="toolbar">
         ${!id && count > 0 && html`
@@ -39,12 +45,10 @@ export function Leases({ id, skip }) {
 }
 
 export function Locks() {
+  const found = useData("locks");
   return html`
     <h1 class="h4 mb-3">Locks and elections</h1>
-    <${Loaded} from=${useData("locks")}>${({ locks, unchecked }) => html`
-      ${unchecked > 0 && html`
-        <${Alert}>
-          This list may be incomplete: ${counted(unchecked, "lease")} were not checked.<//>`}
+    <${Loaded} from=${found}>${({ locks }) => html`
       ${locks.map(({ name, count, queue }) => html`
         <section key=${name} class="lock" aria-label=${name}>
           <div class="toolbar"><h2 class="h6 name m-0">${name}</h2>
@@ -60,6 +64,6 @@ export function Locks() {
               <td data-title="Since revision">${entry.created}</td>
             </tr>`)}<//>
         </section>`)}
-      ${!locks.length && html`<${Empty} icon="Lock" title="No lock is held">
+      ${!locks.length && html`<${None} of=${found.data} icon="Lock" title="No lock is held">
         Locks and elections appear here with their holder and their waiters.<//>`}`}<//>`;
 }

@@ -1,5 +1,6 @@
 // Small components and formats that several views share. Bootstrap supplies their look.
 import { h, html, icons, useLayoutEffect, useRef, useState } from "./vendor/libraries.js";
+import { FORBIDDEN, NO_QUORUM } from "./api.js";
 import { ancestors, link } from "./routes.js";
 
 export const number = (value) => value.toLocaleString("en");
@@ -14,10 +15,14 @@ export function size(bytes) {
   return `${+value.toFixed(power && value < 100 ? 1 : 0)} ${units[power]}`;
 }
 
+// The largest unit, and the next one unless that is 0. For example "2 h 58 min".
 export function duration(seconds) {
-  const [unit, length] = [["d", 86400], ["h", 3600], ["min", 60]]
-    .find(([, length]) => seconds >= 2 * length) ?? ["s", 1];
-  return `${number(Math.floor(seconds / length))} ${unit}`;
+  const parts = [["d", 86400, Infinity], ["h", 3600, 24], ["min", 60, 60], ["s", 1, 60]]
+    .map(([unit, length, wrap]) => ({ unit, count: Math.floor(seconds / length) % wrap }));
+  const largest = parts.findIndex(({ count }) => count > 0);
+  if (largest < 0) return "0 s";
+  return parts.slice(largest, largest + 2).filter(({ count }) => count > 0)
+    .map(({ unit, count }) => `${number(count)} ${unit}`).join(" ");
 }
 
 export function download(blob, name) {
@@ -63,16 +68,25 @@ const MessageField = ({ message }) => html`
 export const Empty = ({ icon, title, children }) => html`
   <div class="empty"><${Icon} name=${icon} /><h2 class="h6">${title}</h2><p>${children}</p></div>`;
 
+// An empty list. It says `title`, such as "No leases", only if the response `of` is complete.
+export const None = ({ of, icon, title, children }) => (of.incomplete?.length
+  ? html`<${Empty} icon=${icon} title="Nothing was found, but this list is incomplete" />`
+  : html`<${Empty} icon=${icon} title=${title}>${children}<//>`);
+
+export const Incomplete = ({ of }) => of.incomplete?.length > 0 && html`
+  <${Alert} kind="info"><strong>This may be incomplete.</strong> ${of.incomplete.join(" ")}<//>`;
+
 export const Spinner = () => html`
   <div class="loading" role="status">
     <span class="spinner-border spinner-border-sm" />Loading…</div>`;
 
 // Shows the state of a request from `useData`. Its child is a function of the data.
 export function Loaded({ from: { data, error }, children }) {
-  if (data) return children(data);
+  if (data) return html`<${Incomplete} of=${data} />${children(data)}`;
   if (!error) return html`<${Spinner} />`;
-  const [icon, title] = error.status === 403
-    ? ["Lock", "Access refused"] : ["TriangleAlert", "This could not be loaded"];
+  const [icon, title] = {
+    [FORBIDDEN]: ["Lock", "Access refused"], [NO_QUORUM]: ["Database", "This view needs a quorum"],
+  }[error.status] ?? ["TriangleAlert", "This could not be loaded"];
   return html`<${Empty} icon=${icon} title=${title}>${error.message}<//>`;
 }
 
@@ -111,21 +125,25 @@ export function Heading({ kind, path, tab, children }) {
 }
 
 // A modal question. `onConfirm` may be slow or fail. Without an `action`, it can only be closed.
-// With the ref `message`, it has a field for one.
+// With the ref `message`, it has a field for one. `onConfirm` gets a signal that closing aborts.
 export function Dialog(
   { title, action, kind = "primary", wide, message, onConfirm, onClose, children },
 ) {
   const dialog = useRef(null);
   const [{ busy, error }, setState] = useState({});
+  const [closed] = useState(() => new AbortController());
   useLayoutEffect(() => {
     const element = dialog.current;
     element.showModal();
-    return () => element.close();     // this returns the focus to where it was
+    return () => {
+      element.close();      // this returns the focus to where it was
+      closed.abort();
+    };
   }, []);
   async function confirm(event) {
     if (busy || event.detail > 1) return;     // a double click must not answer the next question
     setState({ busy: true });
-    setState(await onConfirm().then(() => ({}), (error) => ({ error })));
+    setState(await onConfirm(closed.signal).then(() => ({}), (error) => ({ error })));
   }
   return html`
     <dialog ref=${dialog} class="card shadow ${wide && "wide"}" aria-label=${title}

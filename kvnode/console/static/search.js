@@ -2,7 +2,7 @@
 import { html, useEffect, useState } from "./vendor/libraries.js";
 import { read } from "./api.js";
 import { EntryTable } from "./folder.js";
-import { Alert, Button, Empty, Meter, counted, number } from "./parts.js";
+import { Alert, Button, Incomplete, Meter, None, counted, number } from "./parts.js";
 import { go, link } from "./routes.js";
 
 const PAGE = 100;
@@ -43,7 +43,7 @@ function Scan({ query }) {
     const update = (fields) => stop.signal.aborted || setScan({ ...scan, ...fields });
     read("search", { ...query, start: next }, stop.signal).then((step) => update({
       matches: [...matches, ...step.matches], scanned: scanned + step.scanned,
-      total: scanned + step.remaining, next: step.next,
+      total: scanned + step.remaining, next: step.next, incomplete: step.incomplete,
     }), (error) => update({ error, wanted: 0 }));
     return () => stop.abort();
   }, [scan]);
@@ -52,6 +52,7 @@ function Scan({ query }) {
     { ...scan, error: null, wanted: running ? 0 : matches.length + PAGE });
   return html`
     ${error && html`<${Alert} kind="danger">${error.message}<//>`}
+    <${Incomplete} of=${scan} />
     <div class="toolbar">
       <span class="me-auto" role="status">${total === undefined ? running && "Searching…"
         : `Found ${found}. Scanned ${number(scanned)} of ${number(total)}.`}</span>
@@ -61,6 +62,6 @@ function Scan({ query }) {
       <div class="mb-3"><${Meter} label="Scanned" part=${total ? scanned / total : 0} /></div>`}
     ${matches.length
       ? html`<${EntryTable} folder="" entries=${matches} values=${Boolean(query.values)} />`
-      : next === null && html`<${Empty} icon="Search" title="No key matches">
+      : next === null && html`<${None} of=${scan} icon="Search" title="No key matches">
           Try a shorter prefix or text.<//>`}`;
 }

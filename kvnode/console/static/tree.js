@@ -35,7 +35,7 @@ function Page({ folder, start, ...rest }) {
 }
 
 function whyEmpty(data, error) {
-  if (data) return "No keys";
+  if (data) return data.incomplete.length ? "No readable keys" : "No keys";
   return error ? "Not available" : html`<${Spinner} />`;
 }
 

@@ -28,6 +28,33 @@ def click(page: Page | Locator, name: str, role: str = "button") -> None:
     page.get_by_role(role, name=name, exact=True).click()  # type: ignore[arg-type]
 
 
+def value(page: Page) -> Locator:
+    return page.get_by_role("textbox", name="Value")
+
+
+def type_value(page: Page, text: str) -> None:
+    page.locator(".editing .cm-content").press("Control+a")
+    page.keyboard.insert_text(text)
+
+
+def save(page: Page) -> None:
+    click(page, "Review and save")
+    click(page, "Save")
+    expect(page.get_by_role("link", name="Edit", exact=True)).to_be_visible()
+
+
+def sides(place: Page | Locator) -> Locator:
+    return place.locator(".diff .cm-content")
+
+
+def tile(page: Page, name: str) -> Locator:
+    return page.locator(f"dt:text-is('{name}') + dd")
+
+
+def badge(page: Page) -> Locator:
+    return page.get_by_role("banner").get_by_role("status")
+
+
 def screenshot(page: Page, name: str) -> None:
     """Checks that the view has loaded and fits its width, in light and dark and on a phone."""
     expect(page.locator(".loading")).to_have_count(0)

@@ -1,4 +1,4 @@
-"""Servers for the console's tests. A test with `store` runs on kvnode's two ports, and on etcd."""
+"""Servers for the console's tests. A test with `store` runs on kvnode's two ports and on etcd."""
 
 from __future__ import annotations
 
@@ -9,22 +9,30 @@ import pytest
 
 from kvnode import Client
 from tests.support.servers.console import WAIT_SECONDS, Console, chromium
-from tests.support.servers.etcd import Etcd, find, why_missing
+from tests.support.servers.etcd import Etcd, require
 from tests.support.servers.node import Node
 
 if TYPE_CHECKING:  # `make test` does not install it
     from playwright.sync_api import Browser, Page
 
+SLOW_STORES = "native", "etcd@3.5", "etcd@3.6"
+
 
 @pytest.fixture(
     scope="module",
-    params=["grpc", "etcd", pytest.param("native", marks=pytest.mark.slow(seconds=15))],
+    params=[
+        "grpc",
+        "etcd",
+        *(pytest.param(name, marks=pytest.mark.slow(seconds=200)) for name in SLOW_STORES),
+    ],
 )
 def url(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    if request.param == "etcd" and find("etcd") is None:
-        pytest.skip(why_missing())
-    kind = Etcd if request.param == "etcd" else Node
-    server = kind(tmp_path_factory.mktemp("store") / "data", "--bcrypt-cost=4")
+    arguments = tmp_path_factory.mktemp("store") / "data", "--bcrypt-cost=4"
+    if request.param.startswith("etcd"):
+        require(request.param)
+        server = Etcd(*arguments, release=request.param)
+    else:
+        server = Node(*arguments)
     with server:
         yield server.endpoint if request.param == "native" else f"http://{server.address}"
     if isinstance(server, Node):
@@ -45,7 +53,12 @@ def store(url: str) -> Iterator[Client]:
         yield client
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
+def on_etcd(request: pytest.FixtureRequest) -> bool:
+    return request.node.callspec.params["url"].startswith("etcd")
+
+
+@pytest.fixture(scope="package")
 def browser() -> Iterator[Browser]:
     with chromium() as browser:
         yield browser

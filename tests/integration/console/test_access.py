@@ -10,7 +10,7 @@ import pytest
 
 from kvnode import Client, Credentials
 from kvnode.client.reads.readable_keys import KeySpan, merge, user_name
-from kvnode.console.access import ReadAccess
+from kvnode.console.access import Access
 from kvnode.console.leases import LeaseRoutes
 from tests.support.servers.authority import Authority
 from tests.support.servers.console import WAIT_SECONDS, Console
@@ -63,7 +63,9 @@ def entries(console: Console, path: str) -> dict[str, int | None]:
 
 
 @pytest.mark.slow(seconds=20)
-def test_a_user_sees_what_their_roles_may_read(url: str, root: Client) -> None:
+def test_a_user_sees_what_their_roles_may_read(
+    url: str, root: Client, request: pytest.FixtureRequest
+) -> None:
     with Console(url, "--user=ann:pw") as console:
         assert entries(console, "") == {"/": 4, "zoo/": 1}
         assert entries(console, "/") == {"/shared": None, "/team/": 3}
@@ -74,23 +76,28 @@ def test_a_user_sees_what_their_roles_may_read(url: str, root: Client) -> None:
         since = root.put("/db/password", "new").revision - 1
         assert console.get("folder", path="", since=since)["unchanged"]
         assert len(console.get("revisions", path="/team/a/", folder=True)["revisions"]) == 2
-        assert console.get("cluster")["members"][0]["leader"]
+        if request.node.callspec.params["url"] == "etcd@3.6":  # it tells only root its status
+            assert b"needs the role root" in console.try_get("cluster").body
+        else:
+            assert console.get("cluster")["members"][0]["leader"]
         assert console.get("revisions", path="/team/", folder=True) == {"partial": True}
-        assert [console.get("folder", path=path)["whole"] for path in ("/team/", "/team/a/")] == [
-            False,
-            True,
-        ]
+        folders = [console.get("folder", path=path) for path in ("/team/", "/team/a/", "/team/c/")]
+        assert [bool(folder["incomplete"]) for folder in folders] == [True, False, False]
+        assert [folder["writable"] for folder in folders] == ["some", "all", "none"]
+        assert console.get("folder", path="/db/")["writable"] == "none"  # ann can't read it
         foreign, own = (root.grant(600).id for _ in range(2))
         root.put("/db/leased", "v", lease=foreign)
         root.put(f"zoo/lock/{own:x}", lease=own)
         assert [lock["name"] for lock in console.get("locks")["locks"]] == ["zoo/lock"]
-        assert [lease["id"] for lease in console.get("leases")["leases"]] == [f"{own:x}"]
+        # Older versions of etcd list all leases to everyone.
+        leases = console.get("leases")["leases"]
+        assert [lease["id"] for lease in leases if lease["keys"]] == [f"{own:x}"]
         assert console.post("save", path="/team/a/3", value="", seen=0)["done"]
         for reply in (
             console.try_get("key", path="/db/password"),
             console.try_post("save", path="/team/c/2", value="", seen=0),
         ):
-            assert (reply.status, reply.body) == (403, b"ann has no permission for this.")
+            assert reply.status == 403 and reply.body.startswith(b"ann has no permission for this.")
 
         assert entries(console, "/team/") == {"/team/a/": 3, "/team/c/": 1}
         root.role_revoke_permission("web", "/team/c/", prefix=True)
@@ -110,8 +117,9 @@ def test_the_search_for_leases_stops_after_large_values(
     root.put("/team/a/large", "v" * 2000, lease=early)
     root.put("zoo/late", lease=late)
     with Client(url, WAIT_SECONDS, user="ann", password="pw") as ann:
-        found = LeaseRoutes(ann, ReadAccess(ann, "ann")).leases()["leases"]
-    assert [lease["id"] for lease in found] == [f"{early:x}"]
+        found = LeaseRoutes(ann, Access(ann, "ann")).leases()
+    assert f"{early:x}" in [lease["id"] for lease in found["leases"]]
+    assert "only the first 4 (2 KiB) were searched" in found["incomplete"][-1]
 
 
 @pytest.mark.slow(seconds=15)

@@ -75,8 +75,9 @@ def test_a_poll_notices_only_its_own_keys(
     console: Console, store: Client, request_fields: dict
 ) -> None:
     def poll(since: int) -> dict:
-        return console.get(**request_fields, since=since)
+        return console.get(**request_fields, since=since, compacted=compacted)
 
+    compacted = console.get(**request_fields).get("compacted", 0)
     first = store.put("a/k", "1").revision
     assert poll(first) == {"unchanged": True, "revision": first}
     other = store.put("a0", "1").revision
@@ -101,6 +102,9 @@ def test_search(console: Console, store: Client) -> None:
     assert paths(prefix="", text="needle", values=True) == ["u"]
     store.put("u", "Äpfel")
     assert paths(prefix="", text="äpfel", values=True) == ["u"]
+    store.put("u", r"C:\\data")
+    assert paths(prefix="", text=r"C:\\data", values=True) == ["u"]
+    assert paths(prefix="", text=r"\x43", values=True) == [r"t/Caf\xe9"]
     first = console.get("search", prefix="", text="s/")
     rest = console.get("search", prefix="", text="s/", start=first["next"])
     assert (first["scanned"], first["remaining"], first["next"]) == (100, 152, "s/100")
@@ -132,7 +136,8 @@ def test_a_save_never_overwrites_what_was_not_seen(
         assert not refused["done"] and refused["key"]["value"] == encoded(b"theirs")
     assert store.range("k").revision == theirs
     assert save(b"mine", theirs)["done"]
-    assert save(b"mine", theirs)["done"]  # as after a lost response
+    repeated = save(b"mine", theirs)  # as after a lost response
+    assert not repeated["done"] and repeated["key"]["value"] == encoded(b"mine")
     stored = store.get(b"k\xff")
     assert (stored.value, stored.lease, stored.mod_revision) == (b"mine", lease, theirs + 1)
     assert save(None, theirs + 1)["done"]
@@ -220,10 +225,7 @@ def test_a_revert_undoes_one_revision(console: Console, store: Client) -> None:
     }
 
 
-def test_every_write_carries_its_message(
-    console: Console, store: Client, request: pytest.FixtureRequest
-) -> None:
-    on_etcd = request.node.callspec.params["url"] == "etcd"
+def test_every_write_carries_its_message(console: Console, store: Client, on_etcd: bool) -> None:
     first = store.put("m/other", "x").revision + 1
     writes: list[tuple[str, dict]] = [
         ("save", {"path": "m/k", "value": "", "seen": 0}),
@@ -297,12 +299,14 @@ def test_leases_and_locks(console: Console, store: Client) -> None:
     assert console.get("leases", id="3")["leases"] == console.get("locks")["locks"] == []
 
 
-def test_cluster(console: Console, store: Client) -> None:
+def test_cluster(console: Console, store: Client, request: pytest.FixtureRequest) -> None:
+    has_latency = "@" not in request.node.callspec.params["url"]  # etcd has it since 3.7
+
     def has_charted_requests() -> bool:
         store.put("k", "v")
         store.get("k")
         point = console.get("cluster")["points"][-1]
-        return all(point[name] for name in ("reads", "writes", "p99"))
+        return point["reads"] and point["writes"] and bool(point["p99"]) == has_latency
 
     def has_charted_only_errors() -> bool:
         with pytest.raises(RequestError, match="space exceeded"):

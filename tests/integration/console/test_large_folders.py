@@ -1,4 +1,4 @@
-"""The work for a folder does not grow with its keys. `make bench ARGS=console` measures it."""
+"""The work for a folder does not grow with its keys."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from kvnode import Client
 from kvnode.base.text.key_names import Key
 from kvnode.client.results import RangeResult
-from kvnode.console.access import ReadAccess
+from kvnode.console.access import Access
 from kvnode.console.keys import KeyBrowser
 from tests.support.servers.console import WAIT_SECONDS, fill
 
@@ -37,7 +37,7 @@ def test_requests_and_keys_read(url: str, many: int, subfolders: int) -> None:
             folder = f"{many}-{subfolders}-{count}/"
             fill(client, folder, count, subfolders)
             client.work = Counter()
-            page = KeyBrowser(client, ReadAccess(client, "")).folder(Key(folder.encode()))
+            page = KeyBrowser(client, Access(client, "")).folder(Key(folder.encode()))
             assert page["count"] == count and len(page["entries"]) == (subfolders or 100)
             assert {entry.get("count") for entry in page["entries"]} == {
                 count // subfolders if subfolders else None
@@ -52,6 +52,12 @@ def test_requests_and_keys_read(url: str, many: int, subfolders: int) -> None:
 
 def test_a_search_proceeds_in_bounded_steps(url: str, store: Client) -> None:
     fill(store, "scan/", 30_000)
-    keys = KeyBrowser(store, ReadAccess(store, ""))
-    step = keys.search(Key(b"scan/"), Key(b"29999"))
-    assert step == {"matches": [], "scanned": 20_000, "remaining": 30_000, "next": "scan/0020000"}
+    keys = KeyBrowser(store, Access(store, ""))
+    step = keys.search(Key(b"scan/"), "29999")
+    assert step == {
+        "matches": [],
+        "scanned": 20_000,
+        "remaining": 30_000,
+        "next": "scan/0020000",
+        "incomplete": [],
+    }

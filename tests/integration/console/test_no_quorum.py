@@ -9,7 +9,8 @@ import pytest
 
 from kvnode import Client
 from kvnode.base.errors import UnavailableError
-from kvnode.console.access import ReadAccess
+from kvnode.console.access import Access
+from kvnode.console.failures import NO_QUORUM
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.console import WAIT_SECONDS, Console
 from tests.support.waiting import wait_until
@@ -45,7 +46,7 @@ def test_keys_are_shown_as_stale(tmp_path: Path, as_ann: bool) -> None:
             assert console.get("folder", path="")["count"] == (1 if as_ann else 2)
             assert console.get("search", prefix="", text="V", values=True)["matches"]
             assert console.try_get("key", path="secret").status == (403 if as_ann else 200)
-            assert b"quorum" in console.try_get("revisions", path="a/k", folder=False).body
+            assert console.try_get("revisions", path="a/k", folder=False).status == NO_QUORUM
             cluster.start(others)
             wait_until(lambda: not console.get("key", path="a/k")["stale"])
 
@@ -55,5 +56,5 @@ def test_slow_is_not_stale(leader: int, stale: bool, timeouts: list[int]) -> Non
     client = Mock(Client)
     client.range.side_effect = [UnavailableError("too late"), None]
     client.status.return_value.leader = leader
-    assert ReadAccess(client, "").probe_quorum() == (not stale)
+    assert Access(client, "").probe_quorum() == (not stale)
     assert [call.kwargs["timeout"] for call in client.range.call_args_list] == timeouts

@@ -15,7 +15,19 @@ from playwright.sync_api import Locator, Page, Route, expect
 
 from kvnode import Client, put
 from kvnode.base.limits import MIB
-from tests.integration.console.browsing import HOSTILE, MARKS, click, screenshot, visit
+from tests.integration.console.browsing import (
+    HOSTILE,
+    MARKS,
+    badge,
+    click,
+    save,
+    screenshot,
+    sides,
+    tile,
+    type_value,
+    value,
+    visit,
+)
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.console import (
     DEPLOYMENT,
@@ -48,25 +60,6 @@ def url(cluster: Cluster) -> str:
 
 def item(page: Page, path: str) -> Locator:
     return page.get_by_role("tree").get_by_title(path, exact=True)
-
-
-def value(page: Page) -> Locator:
-    return page.get_by_role("textbox", name="Value")
-
-
-def type_value(page: Page, text: str) -> None:
-    page.locator(".editing .cm-content").press("Control+a")
-    page.keyboard.insert_text(text)
-
-
-def save(page: Page) -> None:
-    click(page, "Review and save")
-    click(page, "Save")
-    expect(page.get_by_role("link", name="Edit", exact=True)).to_be_visible()
-
-
-def sides(place: Page | Locator) -> Locator:
-    return place.locator(".diff .cm-content")
 
 
 def add_shop(store: Client) -> int:
@@ -226,27 +219,8 @@ def test_odd_keys_and_values(page: Page, console: Console, store: Client) -> Non
     assert store.get("windows").value == b"\xef\xbb\xbfa\r\nb\r\nc"
 
 
-def test_json_keeps_its_form_and_faults_get_a_warning(
-    page: Page, console: Console, store: Client
-) -> None:
-    dialog, line = page.get_by_role("dialog"), '{"id": 12345678901234567890, "n": 1.0}\n'
-    store.put("web", line)
-    visit(page, console, "edit", path="web")
-    expect(value(page).locator(".cm-line")).to_have_count(4)
-    page.keyboard.press("Control+End")
-    page.keyboard.press("ArrowLeft")
-    page.keyboard.press("ArrowLeft")
-    page.keyboard.type("5")
-    click(page, "Review and save")
-    expect(sides(dialog).last.locator(".cm-changedLine")).to_have_text('"n": 1.05')
-    expect(dialog.get_by_role("alert")).to_have_count(0)
-    click(dialog, "Save")
-    click(page, "Edit", "link")
-    assert store.get("web").value.decode() == line.replace("1.0", "1.05")
-    page.get_by_label("Save it on one line").uncheck()
-    save(page)
-    assert store.get("web").value == b'{\n  "id": 12345678901234567890,\n  "n": 1.05\n}'
-
+def test_faults_get_a_warning(page: Page, console: Console, store: Client) -> None:
+    dialog = page.get_by_role("dialog")
     visit(page, console, "new", path="new ")
     for text, format in (('{"a": 1,}', "JSON"), ("a: 1\n b: 2", "YAML")):
         type_value(page, text)
@@ -404,20 +378,17 @@ def test_it_works_under_5000_puts_per_second(
 
 
 def test_a_killed_leader_and_a_lost_quorum(page: Page, store: Client, cluster: Cluster) -> None:
-    def tile(name: str) -> Locator:
-        return page.locator(f"dt:text-is('{name}') + dd")
-
     store.put("k", "before")
     leader, follower = cluster.leader(), cluster.followers()[0]
     name, banner = f"n{cluster.nodes.index(leader)}", page.get_by_text("may be out of date")
     with Console(f"http://{leader.address},{urls(cluster)}", "--command-timeout=5s") as console:
         visit(page, console, "cluster")
-        expect(tile("Members")).to_have_text("3 of 3 up")
+        expect(tile(page, "Members")).to_have_text("3 of 3 up")
         expect(page.get_by_role("region", name="Latency")).to_contain_text(re.compile(r"p99\d"))
         try:
             leader.kill()
             expect(page.get_by_role("row", name=name)).to_contain_text("Unreachable")
-            expect(tile("Leader")).to_have_text(re.compile(rf"^(?!{name})n\d"))
+            expect(tile(page, "Leader")).to_have_text(re.compile(rf"^(?!{name})n\d"))
             visit(page, console, "key", path="k")
             expect(value(page)).to_have_text("before")
             with Client(cluster.endpoints, WAIT_SECONDS) as client:
@@ -431,14 +402,24 @@ def test_a_killed_leader_and_a_lost_quorum(page: Page, store: Client, cluster: C
             expect(value(page)).to_have_text("after")
             expect(page.get_by_text("one member's own data")).to_be_visible()
             screenshot(page, "stale")
+            for view in ("leases", "locks", "folder-history", "folder-size"):
+                visit(page, console, view)
+                expect(page.get_by_text("This view needs a quorum")).to_be_visible()
+            screenshot(page, "needs-quorum")
             click(page, "Cluster", "link")
-            expect(tile("Members")).to_have_text("1 of 3 up")
+            expect(tile(page, "Members")).to_have_text("1 of 3 up")
+            expect(tile(page, "Alarms")).to_have_text("None known")
             screenshot(page, "no-quorum")
+            visit(page, console, "folder-size")
+            expect(page.get_by_text("This view needs a quorum")).to_be_visible()
         finally:
             cluster.start([node for node in cluster.nodes if not node.running()])
-        expect(tile("Members")).to_have_text("3 of 3 up")
+        expect(tile(page, "Keys")).to_have_text("1")
+        expect(badge(page)).to_have_text("Live")
+        click(page, "Cluster", "link")
+        expect(tile(page, "Members")).to_have_text("3 of 3 up")
         expect(banner).to_have_count(0)
-    expect(page.get_by_text("does not respond")).to_be_visible()
+    expect(page.get_by_role("alert").get_by_text("does not respond")).to_be_visible()
 
 
 def test_a_restricted_user_and_read_only(page: Page, url: str, store: Client) -> None:

@@ -21,7 +21,7 @@ from kvnode import AppliedError, Client, RequestError, UncertainError, pipeline
 from kvnode.base.codes import Code
 from kvnode.base.text.key_names import Key
 from kvnode.cli.main import run
-from kvnode.console.access import ReadAccess
+from kvnode.console.access import Access
 from kvnode.console.history import HistoryRoutes
 from kvnode.pipeline import spool
 from kvnode.pipeline.planning.lost_writes import find_write
@@ -265,7 +265,7 @@ def test_a_rollback_in_the_console(store: StoreUnderTest, member: bool) -> None:
         losing(store, Loss("response", member, lambda rival: rival.put("/p/a", "theirs"))) as url,
         kvnode.connect(url, timeout=WAIT_SECONDS) as client,
     ):
-        history = HistoryRoutes(client, ReadAccess(client, ""))
+        history = HistoryRoutes(client, Access(client, ""))
         if member:
             with pytest.raises(UncertainError):
                 history.rollback(Key(b"/p/"), to, previewed)

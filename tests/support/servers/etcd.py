@@ -150,7 +150,7 @@ class Etcd(Server):
     """A restartable etcd with its default fsync setting and a raised quota.
 
     `cluster` is its --initial-cluster. If that is empty, it runs as a single member.
-    `host` and `prefix` are as for `Node`.
+    `host` and `prefix` are as for `Node`. `release` is a name for `find`, such as etcd@3.5.
     """
 
     name = "etcd"
@@ -164,8 +164,9 @@ class Etcd(Server):
         cluster: str = "",
         host: str = "127.0.0.1",
         prefix: Sequence[str] = (),
+        release: str = "etcd",
     ) -> None:
-        program = find("etcd")
+        program = find(release)
         if program is None:
             raise RuntimeError(why_missing())
         self.data_dir = data_dir

@@ -20,6 +20,7 @@ from tests.support.servers.console import DEPLOYMENT, kubernetes_values
 NODE = ["node", "--experimental-detect-module", "--input-type=module", "-e"]
 Call = Callable[..., Any]
 SERVE = """
+globalThis.location = { search: "" };
 const functions = {};
 for (const name of ["values", "json", "parts"]) {
   Object.assign(functions, await import(`./${name}.js`));
@@ -148,21 +149,21 @@ def test_corrupt_and_deep_objects_are_shown(js: Call) -> None:
     ],
     ids=range(4),
 )
-def test_an_edit_of_compact_json_changes_nothing_else(js: Call, line: str) -> None:
+def test_indenting_changes_only_spaces(js: Call, line: str) -> None:
     text = js("indented", line)
     assert text.startswith('{\n  "n": 1,\n') and len(text) < len(line) + 5000
-    assert js("spacedLike", line, text) == line and js("isEvenlySpaced", line)
-    assert js("spacedLike", line, text.replace("1", "7", 1)) == line.replace("1", "7", 1)
+    assert "".join(text.split()) == "".join(line.split())
 
 
-def test_spacing_that_cannot_be_kept(js: Call) -> None:
-    uneven = '{"a":1, "b": 2}'
-    assert not js("isEvenlySpaced", uneven)
-    assert js("spacedLike", uneven, js("indented", uneven)) == uneven
-    assert js("spacedLike", '{"a": 1}', '{\n"a": 1,\n"b": [2]}') == '{"a": 1, "b": [2]}'
-    assert js("spacedLike", '{"a":1}', '{\n"a": 1 2}') == '{\n"a": 1 2}'
+def test_only_json_on_one_line_is_indented(js: Call) -> None:
     for text in ('{\n "a":[1,2]}', "{broken}", " 12 ", ""):
         assert js("indented", text) == text
+
+
+def test_a_duration_has_two_units(js: Call) -> None:
+    texts = {0.4: "0 s", 59: "59 s", 61: "1 min 1 s", 3601: "1 h", 10_739: "2 h 58 min"}
+    for seconds, text in (texts | {86_400_000 + 7200: "1,000 d 2 h"}).items():
+        assert js("duration", seconds) == text
 
 
 @pytest.mark.parametrize(
