@@ -79,13 +79,15 @@ class EditRoutes:
 
         change = delete(path) if value is None else put(path, value, ignore_lease=seen != 0)
         needs_publish = message or metadata is not None
-        result = self._write(mod_revision(path) == seen, change, publish if needs_publish else None)
+        result = self._write(
+            [mod_revision(path) == seen], change, publish if needs_publish else None
+        )
         if result["done"]:
             return result
         return {"done": False, "key": with_value(self._client.range(path, stamps=True))}
 
     def delete_folder(self, path: Key, counted_at: int, message: str = "") -> Json:
-        """Deletes a folder, unless a key in it was written after the revision `counted_at`."""
+        """Deletes a folder, unless it is empty or was written after the revision `counted_at`."""
 
         def publish() -> bool:
             response = self._client.range(
@@ -93,7 +95,7 @@ class EditRoutes:
             )
             if response.more:
                 raise CallerError(_TOO_LARGE)
-            if any(stored.mod_revision > counted_at for stored in response.kvs):
+            if not 0 < max((kv.mod_revision for kv in response.kvs), default=0) <= counted_at:
                 return False
             self._client.publish(
                 {},
@@ -106,13 +108,13 @@ class EditRoutes:
         if not path.endswith(b"/"):
             raise CallerError("only a folder can be deleted, and its name ends with a slash")
         return self._write(
-            mod_revision(path, prefix=True) < counted_at + 1,
+            [mod_revision(path, prefix=True) > 0, mod_revision(path, prefix=True) < counted_at + 1],
             delete(path, prefix=True),
             publish if message else None,
         )
 
     def _write(
-        self, condition: Condition, change: Operation, publish: Callable[[], bool] | None
+        self, conditions: list[Condition], change: Operation, publish: Callable[[], bool] | None
     ) -> Json:
         """Makes a change in a Txn. `publish` makes it with a message, if the store can do that."""
         if publish:
@@ -123,7 +125,7 @@ class EditRoutes:
                     return {"done": False}
                 if error.code != Code.UNKNOWN_KIND:
                     raise
-        done = _succeeds(lambda: self._client.txn(condition, then=[change]).succeeded)
+        done = _succeeds(lambda: self._client.txn(*conditions, then=[change]).succeeded)
         return {"done": done, "message_lost": done and publish is not None}
 
 

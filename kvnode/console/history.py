@@ -223,7 +223,8 @@ def _apply(
             result = apply(atomic=False)
     except pipeline.ConflictError:
         return {"done": False}
-    return {"done": True, "message_lost": result.message_lost}
+    # Without a change, someone else has made the same undo meanwhile.
+    return {"done": result.total > 0, "message_lost": result.message_lost}
 
 
 def _size(size: Size) -> Json:

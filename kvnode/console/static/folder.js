@@ -105,7 +105,7 @@ function Delete({ path, onClose }) {
   return html`
     <${Dialog} title="Delete this folder?" kind="danger" onConfirm=${remove} onClose=${onClose}
                action=${count > 0 && `Delete ${counted(count, "key")}`} message=${message}>
-      ${attempt > 0 && html`<${Alert}>Keys were written meanwhile, so nothing was deleted.<//>`}
+      ${attempt > 0 && html`<${Alert}>Keys have changed meanwhile, so nothing was deleted.<//>`}
       <${Loaded} from=${folder}>${() => html`
         <p>This deletes <strong>${counted(count, "key")}</strong> in${" "}
           <strong class="name">${path}</strong> and its subfolders.</p>

@@ -11,6 +11,7 @@ import pytest
 
 from kvnode import Client, Code, RequestError, __version__, delete, put
 from kvnode.base.codes import Kind
+from kvnode.base.fence import MANUAL_FENCE
 from kvnode.base.limits import MIB
 from kvnode.base.text.key_names import name_of
 from kvnode.base.wire import protos
@@ -161,6 +162,7 @@ def test_deleting_a_folder_spares_uncounted_keys(
     changed = store.put("a/1", "edited").revision
     assert not deletes(added)
     assert deletes(changed)
+    assert not deletes(changed)  # nothing is left to delete
     assert [kv.key for kv in store.range("", prefix=True).kvs] == [b"a", b"a0"]
 
 
@@ -194,6 +196,7 @@ def test_history_diff_rollback_and_export(console: Console, store: Client) -> No
     after = store.range("h/", prefix=True)
     assert {kv.key: kv.value for kv in after.kvs} == {b"h/a": b"1", b"h/b": b"1"}
     assert after.revision == theirs + 1
+    assert not console.post("rollback", path="h/", to=first, previewed_at=theirs)["done"]
 
     store.compact(theirs)
     assert console.get("revisions", path="h/", folder=True)["compacted"] == theirs
@@ -297,6 +300,17 @@ def test_leases_and_locks(console: Console, store: Client) -> None:
     for lease in (holder, waiter, other):
         store.revoke(lease)
     assert console.get("leases", id="3")["leases"] == console.get("locks")["locks"] == []
+
+
+def test_corruption_and_a_migration_are_told_apart(console: Console, store: Client) -> None:
+    for member, title in ((store.status().header.member_id, "corrupt"), (MANUAL_FENCE, "fenced")):
+        store.alarms("ACTIVATE", "CORRUPT", member)
+        try:
+            (alarm,) = wait_until(lambda: console.get("cluster", scrape=False)["alarms"])
+            assert title in alarm["title"]
+        finally:
+            store.alarms("DEACTIVATE", "CORRUPT", member)
+        wait_until(lambda: not console.get("cluster", scrape=False)["alarms"])
 
 
 def test_cluster(console: Console, store: Client, request: pytest.FixtureRequest) -> None:

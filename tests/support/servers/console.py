@@ -119,10 +119,10 @@ def fill(client: Client, folder: str, keys: int, subfolders: int = 0) -> None:
 
 
 @contextmanager
-def busy(native_url: str, folder: str, rate: int = 5000) -> Iterator[list[float]]:
-    """Puts 1,000 keys in turn, each at its own revision. The list then gets the actual rate."""
+def busy(native_url: str, folder: str, rate: int = 5000) -> Iterator[None]:
+    """Puts 1,000 keys in turn, each at its own revision."""
 
-    def write() -> float:
+    def write() -> None:
         numbers, begun, sent = count(), time.monotonic(), 0
         with Client(native_url, WAIT_SECONDS) as client:
             while not stop.wait(0.01):
@@ -133,13 +133,12 @@ def busy(native_url: str, folder: str, rate: int = 5000) -> Iterator[list[float]
                         for _, n in zip(range(due), numbers, strict=False)
                     ]
                 ).applied
-        return sent / (time.monotonic() - begun)
 
-    stop, actual = Event(), list[float]()
+    stop = Event()
     with ThreadPoolExecutor(1) as pool:
         writing = pool.submit(write)
         try:
-            yield actual
+            yield
         finally:
             stop.set()
-        actual.append(writing.result())
+        writing.result()

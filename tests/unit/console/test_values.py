@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import re
 import shutil
 import subprocess
 from base64 import b64encode
@@ -22,9 +23,11 @@ Call = Callable[..., Any]
 SERVE = """
 globalThis.location = { search: "" };
 const functions = {};
-for (const name of ["values", "json", "parts"]) {
+for (const name of ["values", "json", "parts", "line_endings", "vendor/libraries"]) {
   Object.assign(functions, await import(`./${name}.js`));
 }
+functions.edit = (doc, changes) => (
+  functions.withChanges(doc, functions.EditorState.create({ doc }).changes(changes)));
 for await (const line of (await import("readline")).createInterface(process.stdin)) {
   const [name, ...parameters] = JSON.parse(line);
   console.log(JSON.stringify(functions[name](...parameters)));
@@ -158,6 +161,21 @@ def test_indenting_changes_only_spaces(js: Call, line: str) -> None:
 def test_only_json_on_one_line_is_indented(js: Call) -> None:
     for text in ('{\n "a":[1,2]}', "{broken}", " 12 ", ""):
         assert js("indented", text) == text
+
+
+@pytest.mark.full
+def test_random_edits_keep_all_other_bytes(js: Call) -> None:
+    rng = random.Random(1)
+    for _ in range(300):
+        text = "".join(rng.choices(["a", "é", "\n", "\r", "\r\n"], k=rng.randrange(12)))
+        places = re.findall(r"\r\n|.", text, re.DOTALL)  # an editor's position counts each once
+        a, b, c, d = sorted(rng.choices(range(len(places) + 1), k=4))
+        changes = [{"from": a, "to": b, "insert": "X"}, {"from": c, "to": d, "insert": "Y"}]
+        assert js("edit", text, changes) == "".join(
+            [*places[:a], "X", *places[b:c], "Y", *places[d:]]
+        )
+        retyped = re.sub(r"\r\n?", "\n", "".join(places[a:d]))
+        assert js("edit", text, {"from": a, "to": d, "insert": retyped}) == text
 
 
 def test_a_duration_has_two_units(js: Call) -> None:
