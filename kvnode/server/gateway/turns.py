@@ -30,14 +30,24 @@ class TurnScheduler:
         self.run = run
         self.due: asyncio.Handle | None = None
         self.timer: asyncio.TimerHandle | None = None
+        self._is_starting = False
         self._serving_hooks: list[Hook] = []
         self._draining_hooks: list[Hook] = []
         self._busy_tests: list[Callable[[], bool]] = []
 
     def soon(self) -> None:
         """Schedule one turn for all the work that arrives in this iteration of the loop."""
-        if self.due is None:
+        if self.due is None and not self._is_starting:
             self.due = self.loop.call_soon(self.now)
+
+    def start_with(self, step: Hook) -> None:
+        """Run a turn's first step. The rest of that turn serves what it queues, so its calls of
+        `soon` have no effect. The caller asks for another turn if `step` itself needs one."""
+        self._is_starting = True
+        try:
+            step()
+        finally:
+            self._is_starting = False
 
     def now(self) -> None:
         """Run a turn, which replaces the scheduled one."""

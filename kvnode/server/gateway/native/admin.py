@@ -14,8 +14,7 @@ others. `maybe_measure` checks the memory of the process, which the handlers may
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, field
-from functools import partial
+from dataclasses import dataclass
 from typing import Any
 
 from kvnode._core.admission.admission import Admission
@@ -27,6 +26,7 @@ from kvnode._core.shared.work import QUEUE_SHARE, count_python_call, work_done
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
 from kvnode.base.codes import NEEDS, REQUESTS, Code, Kind, Need
 from kvnode.base.connections.authors import ClientIdentity
+from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.system.clock import monotonic_us
 from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.native.hello import HelloExchange, guard_connection
@@ -39,24 +39,35 @@ from kvnode.server.gateway.requests.lease_service import FRAME_OF
 from kvnode.server.gateway.requests.slow_log import SlowLog
 
 TURN_REQUESTS = 64  # per connection
+# Looking these up for each request would be slow.
+_NEED_OF = {kind: NEEDS[request.rpc] for kind, request in REQUESTS.items() if request.rpc}
+_NOTHING = Need.NOTHING
+_OK = Code.OK
 
 
-@dataclass
 class NativeAdmin:
     """Handles the events that the compiled parser leaves to Python."""
 
-    conns: NativeConnections
-    member: LocalMember
-    leases: LeaseCalls
-    admission: Admission
-    accounts: MemoryAccounts
-    batch_bytes_max: int
-    slow_log: SlowLog
-    waiting: dict[ConnectionKey, deque[list[Any]]] = field(default_factory=dict)
-    """The requests that have not been started, by connection and generation."""
-    wants_turn: bool = False
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        conns: NativeConnections,
+        member: LocalMember,
+        leases: LeaseCalls,
+        admission: Admission,
+        accounts: MemoryAccounts,
+        batch_bytes_max: int,
+        slow_log: SlowLog,
+    ) -> None:
+        self.conns = conns
+        self.member = member
+        self.leases = leases
+        self.admission = admission
+        self.accounts = accounts
+        self.batch_bytes_max = batch_bytes_max
+        self.slow_log = slow_log
+        self.waiting: dict[ConnectionKey, deque[NativeCall]] = {}
+        """The requests that have not been started, by connection and generation."""
+        self.wants_turn = False
         # A started request of WAITING_KINDS may wait for minutes, such as a login for bcrypt. Its
         # memory is charged to its connection meanwhile.
         self.charges = WaitingRequests(self.conns)
@@ -67,8 +78,6 @@ class NativeAdmin:
             self._on_events(events)
         self._start_requests()
         self.wants_turn = bool(self.waiting)
-        if self.wants_turn:
-            self.member.turns.soon()
 
     def check(self) -> None:
         """Assert the invariants. For tests."""
@@ -84,7 +93,8 @@ class NativeAdmin:
                 hello.guarded(hello.start)(*arguments)
                 self.accounts.maybe_measure()
             elif name == "request":
-                self.waiting.setdefault((conn, generation), deque()).append(arguments)
+                call = NativeCall(self, conn, generation, *arguments)
+                self.waiting.setdefault((conn, generation), deque()).append(call)
             elif name == "closed":
                 self.charges.on_closed((conn, generation))
 
@@ -96,71 +106,85 @@ class NativeAdmin:
                 break
             # It returns to the end of the dict, so the next turn begins with the others.
             requests = self.waiting.pop(client)
-            on_request = guard_connection(self.conns, *client, self.on_request)
+            start = guard_connection(self.conns, *client, NativeCall.start)
             for _ in range(min(len(requests), TURN_REQUESTS)):
                 if work_done() < until:
-                    on_request(*client, *requests.popleft())
+                    start(requests.popleft())
                     self.accounts.maybe_measure()
             if requests and self.conns.is_open(*client):
                 self.waiting[client] = requests
 
-    def on_request(
-        self,
-        conn: int,
-        generation: int,
-        request_id: int,
-        size: int,
-        kind: int,
-        body: bytes,
-        client: ClientIdentity,
-        arrived_us: int,
-    ) -> None:
-        """Execute a request other than a key-value request, if its user is allowed to.
 
-        `size` includes the request's header. It counts against the connection's limit of open bytes
-        until the response.
-        """
-        count_python_call(len(body))
-        user, *_ = client
-        known = REQUESTS.get(kind)
-        need = NEEDS[known.rpc] if known is not None and known.rpc else Need.NOTHING
-        request = object()  # a client may give several requests the same id
+@dataclass(eq=False, repr=False)
+class NativeCall:
+    """A request other than a key-value request, from its event until its response."""
 
-        def respond(code: int, response: bytes) -> None:
-            self.charges.remove((conn, generation), request)
-            self.slow_log.on_native_call(kind, len(body), client, arrived_us, code, len(response))
-            request_log = self.member.request_log
-            if code or request_log.wants_all:
-                took_us = monotonic_us() - arrived_us
-                request_log.on_call(native_path(kind), Code(code).name, client, took_us)
-            self.conns.respond_to_request(conn, generation, request_id, size, kind, code, response)
+    admin: NativeAdmin
+    conn: int
+    generation: int
+    request_id: int
+    size: int
+    """With its header. It counts against the connection's open bytes until the response."""
+    kind: int
+    body: bytes
+    client: ClientIdentity
+    arrived_us: int
 
-        def execute(denied: int) -> None:
-            if denied:
-                respond(denied, b"")
-            elif self.member.availability.closed and kind != Kind.STATUS:
-                respond(self.member.availability.closed_code, b"")
-            elif kind in FRAME_OF:  # lease requests that the leader answers from memory
-                is_wanted = partial(self.conns.is_open, conn, generation)
-                self.leases.submit(kind, body, respond, user, is_wanted)
-            elif kind in NATIVE_HANDLERS:
-                peer = partial(self.conns.peer, conn, generation)
-                reply = serve_native(self.member, kind, body, respond, client, peer)
-                if kind in WAITING_KINDS and reply.open:
-                    self.charges.add((conn, generation), request, len(body), reply.on_disconnected)
-            elif kind == Kind.SESSION_CLOSE:
-                # A session remembers the outcomes of a client's writes. It is stored on all
-                # members, so closing it goes through the Raft log.
-                self.member.requests.propose(kind, body, respond, user)
-            else:
-                respond(Code.UNKNOWN_KIND, b"")
-
-        def admit_again(code: int) -> None:
-            execute(code or self.admission.admit(user, need))
-
-        refusal = self.admission.admit(user, need)
-        if refusal:
-            # This member's database may be lagging, so check again after a read index.
-            self.member.wait_read_index(guard_connection(self.conns, conn, generation, admit_again))
+    def start(self) -> None:
+        """Execute the request, if its user is allowed to."""
+        count_python_call(len(self.body))
+        if self._admit() == _OK:
+            self._execute()
         else:
-            execute(Code.OK)
+            # This member's database may be lagging, so check again after a read index.
+            again = guard_connection(self.admin.conns, self.conn, self.generation, self.admit_again)
+            self.admin.member.wait_read_index(again)
+
+    def _admit(self) -> int:
+        return self.admin.admission.admit(self.client[0], _NEED_OF.get(self.kind, _NOTHING))
+
+    def admit_again(self, code: int) -> None:
+        if refusal := code or self._admit():
+            self.respond(refusal, b"")
+        else:
+            self._execute()
+
+    def _execute(self) -> None:
+        admin, kind, body, user = self.admin, self.kind, self.body, self.client[0]
+        member = admin.member
+        if member.availability.closed and kind != Kind.STATUS:
+            self.respond(member.availability.closed_code, b"")
+        elif kind in FRAME_OF:  # lease requests that the leader answers from memory
+            admin.leases.submit(kind, body, self.respond, user, self.is_wanted)
+        elif kind in NATIVE_HANDLERS:
+            reply = serve_native(member, kind, body, self.respond, self.client, self.peer)
+            if kind in WAITING_KINDS and reply.open:
+                connection = self.conn, self.generation
+                admin.charges.add(connection, self, len(body), reply.on_disconnected)
+        elif kind == Kind.SESSION_CLOSE:
+            # A session remembers the outcomes of a client's writes. It is stored on all
+            # members, so closing it goes through the Raft log.
+            member.requests.propose(kind, body, self.respond, user)
+        else:
+            self.respond(Code.UNKNOWN_KIND, b"")
+
+    def is_wanted(self) -> bool:
+        return self.admin.conns.is_open(self.conn, self.generation)
+
+    def peer(self) -> SocketAddress:
+        return self.admin.conns.peer(self.conn, self.generation)
+
+    def respond(self, code: int, response: bytes) -> None:
+        admin, kind, client = self.admin, self.kind, self.client
+        if kind in WAITING_KINDS:
+            admin.charges.remove((self.conn, self.generation), self)
+        admin.slow_log.on_native_call(
+            kind, len(self.body), client, self.arrived_us, code, len(response)
+        )
+        request_log = admin.member.request_log
+        if code or request_log.wants_all:
+            took_us = monotonic_us() - self.arrived_us
+            request_log.on_call(native_path(kind), Code(code).name, client, took_us)
+        admin.conns.respond_to_request(
+            self.conn, self.generation, self.request_id, self.size, kind, code, response
+        )

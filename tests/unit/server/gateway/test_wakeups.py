@@ -14,6 +14,7 @@ import pytest
 
 from kvnode.base.codes import Kind
 from kvnode.server.gateway.gateway import Gateway
+from kvnode.server.gateway.native.admin import TURN_REQUESTS
 from tests.support.clients.binding import PING, put
 from tests.support.in_memory.gateway import Applier, applier, gateway, store
 from tests.support.in_memory.native_client import NativeClient
@@ -58,3 +59,19 @@ def test_the_socket_is_read_after_the_result_of_a_write_is_sent(
     applier.turn()
     gateway.turn()
     assert not gateway.ports.native.socket.poll(0)
+
+
+@pytest.mark.usefixtures("applier")
+@pytest.mark.parametrize("count", [TURN_REQUESTS, TURN_REQUESTS + 1])
+def test_requests_for_python_get_a_second_turn_only_if_some_are_left(
+    gateway: Gateway, count: int
+) -> None:
+    native, turns = gateway.ports.native, gateway.turns
+    with closing(NativeClient(gateway)) as binding:
+        binding.request(*[(id, Kind.LEASE_KEEP_ALIVE, 0, b"\x08\x07") for id in range(count)])
+        binding.wait_for_router()
+        binding.carry_until(lambda: turns.due is None)
+        native.on_socket()
+        assert gateway.paths.leases.calls.open_count == TURN_REQUESTS
+        assert not gateway.paths.leases.calls.awake, "they were not passed on in the same turn"
+        assert (turns.due is not None) == (count > TURN_REQUESTS)
