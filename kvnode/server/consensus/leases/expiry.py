@@ -37,7 +37,6 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from contextlib import closing
-from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from kvnode._core.mvcc.meta_values import applied_position
@@ -71,14 +70,14 @@ LEASE_FRAMES = frozenset({*ANSWER_FRAMES, Frame.LEASES})
 LOAD_COUNT = 20_000  # leases per step, which takes about 5 ms
 LIST_STEPS = 20_000  # the same for a listing
 POLL_SECONDS = 0.003  # while waiting for the applier
+# Looking these up for each request would be slow.
+_KEEP_ALIVE = Frame.KEEP_ALIVE
+_LEASES_FRAME = Frame.LEASES
+_encode_answer = LeaseAnswer.numbers.pack
 
 
 class LeaseKeeper:
     """Handles a member's lease requests. Only the leader has a lease table."""
-
-    # Each is true while its queue has items. Turns read them, and attrgetter needs no Python call.
-    wants_turn = property(attrgetter("requests.open"))
-    has_proposals = property(attrgetter("proposed"))
 
     def __init__(
         self,
@@ -117,11 +116,19 @@ class LeaseKeeper:
         self.appended: deque[tuple[int, LeaseProposal]] = deque()
         self.gateway_count = context.config.gateways
 
+    @property
+    def wants_turn(self) -> bool:
+        return bool(self.requests.open)
+
+    @property
+    def has_proposals(self) -> bool:
+        return bool(self.proposed)
+
     # --- frames ---------------------------------------------------------------------------------
 
     def on_frame(self, peer: Peer, kind: int, payload: bytes) -> None:
         """Handle the applier's LEASES frame, or queue a gateway's request."""
-        if kind != Frame.LEASES:
+        if kind != _LEASES_FRAME:
             self.requests.on_gateway_request(peer, kind, payload, self.loop.now)
             return
         changes = LeaseChanges.decode(payload)
@@ -258,7 +265,7 @@ class LeaseKeeper:
         self._update_table()
         if lessor.loaded:
             for request in self.requests.open:
-                if request.kind == Frame.KEEP_ALIVE:
+                if request.kind == _KEEP_ALIVE:
                     lessor.renew(request.query.ids, now, count=False)
         return lessor.loaded
 
@@ -324,7 +331,7 @@ class LeaseKeeper:
         now = self.loop.clock_us()
         lessor = self.lessor
         ids = request.query.ids
-        if request.kind == Frame.KEEP_ALIVE:
+        if request.kind == _KEEP_ALIVE:
             is_first_attempt = not request.waits_for_checkpoint
             values, needs_checkpoint = lessor.renew(ids, now, count=is_first_attempt)
             if needs_checkpoint:
@@ -343,7 +350,8 @@ class LeaseKeeper:
                 self.loop.turn_within(0)
                 return False
             values = listed
-        self.requests.respond(request, LeaseAnswer(request.query.token, self.node.released, values))
+        head = _encode_answer(request.query.token, self.node.released)
+        self.requests.respond(request, head + values)
         return True
 
     def _list_some(self, request: LeaseRequest) -> bytes | None:

@@ -39,7 +39,7 @@ REQUEST_BYTES = 256  # the memory of a request without its ids
 URGENT_BYTES_MAX = 60_000  # a larger frame could delay heartbeats
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(eq=False, repr=False)
 class LeaseRequest:
     origin: Peer | int  # a gateway, or the id of the member that forwarded it
     kind: int
@@ -147,14 +147,14 @@ class LeaseRequests:
         """Return whether the queue has this request of another member."""
         return any(request.origin == member and request.number == number for request in self.open)
 
-    def respond(self, request: LeaseRequest, answer: LeaseAnswer) -> None:
-        """Send a response to the gateway or member that the request came from."""
+    def respond(self, request: LeaseRequest, answer: bytes) -> None:
+        """Send an encoded LeaseAnswer to the gateway or member that the request came from."""
         kind = ANSWER_FRAMES[request.kind]
         if isinstance(request.origin, int):
-            forwarded = Forwarded(request.number, kind, answer.encode())
+            forwarded = Forwarded(request.number, kind, answer)
             self.send(request.origin, PeerFrame.LEASE_RESPONSE, forwarded)
         else:
-            self.server.send(request.origin, kind, answer.encode())
+            self.server.send(request.origin, kind, answer)
 
     def on_response(self, frame: ReceivedFrame) -> None:
         """Pass the leader's response on to the gateway."""
@@ -164,7 +164,7 @@ class LeaseRequests:
         answered = next((request for request in sent if request.number == forwarded.number), None)
         if answered is not None:
             answered.check_answer(answer)
-            self.respond(answered, answer)
+            self.respond(answered, forwarded.payload)
             self.keep(lambda request: request is not answered)
 
     def check(self) -> None:
