@@ -147,7 +147,8 @@ cdef class HistoryHash:
 
     def step(self, unsigned long long work_max):
         """Runs one step on the reader's current snapshot. Returns True when done."""
-        cdef Status rc
+        cdef Status rc = STATUS_OK
+        cdef int tree
         if self.done:
             return True
         assert txn_is_open(self.reader.txn), "refresh the reader first"
@@ -155,13 +156,15 @@ cdef class HistoryHash:
         if self.reader.heads.freed > self.lowest:
             self.refuse(CODE_COMPACTED)
             return True
-        cdef int tree = HASHED_TREES[self.stage]
-        with nogil:
-            rc = self.add_step(tree, work_max)
-        if rc == STATUS_OK:
-            self.next_tree()
-        elif rc != STATUS_PAUSED:
-            self.refuse(fail_read(rc))
+        cdef uint64_t until = work_clock() + work_max
+        while rc == STATUS_OK and not self.done:
+            tree = HASHED_TREES[self.stage]
+            with nogil:
+                rc = self.add_step(tree, until)
+            if rc == STATUS_OK:
+                self.next_tree()
+            elif rc != STATUS_PAUSED:
+                self.refuse(fail_read(rc))
         return self.done
 
     cdef int next_tree(self) except -1:
@@ -176,12 +179,11 @@ cdef class HistoryHash:
             self.crc = kv_crc32c(self.crc, &label, 1)
             kv_buf_clear(&self.last)
 
-    cdef Status add_step(self, int tree, uint64_t work_max) noexcept nogil:
+    cdef Status add_step(self, int tree, uint64_t until) noexcept nogil:
         """Continues after `last` in the current tree. Returns STATUS_PAUSED before its end."""
         cdef Status rc = STATUS_OK
         cdef kv_slice last = kv_slice(self.last.p, self.last.n)
         cdef TreeScan scan = scan_open(self.reader.txn, tree, last)
-        cdef uint64_t until = work_clock() + work_max
         cdef bint advanced = False
         while rc == STATUS_OK and scan_next(&scan):
             if not advanced and kv_slice_cmp(scan.key, last) == 0:
@@ -243,7 +245,8 @@ cdef class HistoryHash:
         count_work(record.kv_bytes // BYTES_PER_WORK)
         if in_crc:
             self.crc = sum_record(self.crc, record)
-        if in_fallback and not self.has_live_key:
+        # Compacted records come first. If none of them is in `fallback`, it is never used.
+        if in_fallback and self.crcs_differ and not self.has_live_key:
             self.fallback = sum_record(self.fallback, record)
         return STATUS_OK
 
