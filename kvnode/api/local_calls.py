@@ -11,7 +11,6 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Callable
-from contextlib import closing
 from typing import Protocol
 
 from kvnode._core.http2.python_calls import LocalCall
@@ -31,7 +30,7 @@ class LocalServices(Protocol):
 
 
 class AsyncCall:
-    """A call to the gateway's own services, for use in a coroutine. It must be closed.
+    """A stream to the gateway's own services, for use in a coroutine. It must be closed.
 
     The call runs as `user`. It is paused while more than `queue_bytes_max` of its responses are
     waiting to be received.
@@ -43,8 +42,6 @@ class AsyncCall:
         path: str,
         user: int = USER_NOBODY,
         queue_bytes_max: float = math.inf,
-        peer: SocketAddress = None,
-        author: bytes = b"",
     ) -> None:
         self.request_turn = services.request_turn
         self.queue_bytes_max = queue_bytes_max
@@ -53,9 +50,7 @@ class AsyncCall:
         self.paused = False
         self.status: tuple[Grpc, str] | None = None
         self.changed = asyncio.Event()
-        self.call = services.open_local(
-            path, self._on_message, self._on_end, None, user, peer, author
-        )
+        self.call = services.open_local(path, self._on_message, self._on_end, None, user)
         self.request_turn()
 
     def _on_message(self, message: bytes) -> None:
@@ -72,10 +67,6 @@ class AsyncCall:
 
     def send(self, message: bytes) -> None:
         self.call.send(message)
-        self.request_turn()
-
-    def half_close(self) -> None:
-        self.call.half_close()
         self.request_turn()
 
     async def receive(self) -> bytes | None:
@@ -111,11 +102,24 @@ async def invoke(
     author: bytes = b"",
 ) -> bytes:
     """Call a unary RPC and return its response. Raises Refused."""
-    with closing(AsyncCall(services, path, user, peer=peer, author=author)) as call:
+    responses: list[bytes] = []
+    ended: asyncio.Future[tuple[int, str]] = asyncio.get_running_loop().create_future()
+
+    def on_end(status: int, text: str) -> None:
+        wake_soon(lambda: ended.cancelled() or ended.set_result((status, text)))
+
+    call = services.open_local(path, responses.append, on_end, None, user, peer, author)
+    try:
         call.send(request)
         call.half_close()
-        response = await call.receive()
-        await call.receive()  # the status, which follows the response immediately
-    if response is None:
+        services.request_turn()
+        status, text = await ended
+    finally:
+        if not call.done:
+            call.cancel()
+            services.request_turn()
+    if status:
+        raise Refused(Grpc(status), text)
+    if not responses:
         raise Refused(Grpc.INTERNAL, "the call ended without a response")
-    return response
+    return responses[0]

@@ -19,8 +19,8 @@ that the key guards fail.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Sequence
-from contextlib import aclosing, asynccontextmanager, closing
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing, asynccontextmanager, closing, suppress
 from typing import Any, NamedTuple
 
 from kvnode.api.calls import Reply, spawn
@@ -43,10 +43,11 @@ _WATCH = "/etcdserverpb.Watch/Watch"
 
 def handle(services: LocalServices, method: str, request: Any, reply: Reply) -> None:
     """Run a method of `Contender` as a task, which is cancelled if the client disconnects."""
+    contender = Contender(services, reply)
 
     async def run() -> Any:
         try:
-            return await getattr(Contender(services, reply), method)(request)
+            return await getattr(contender, method)(request)
         except Refused as refused:
             # etcd reports every error of these services as UNKNOWN. But at a shutdown it closes
             # the connection, which a client sees as UNAVAILABLE.
@@ -61,7 +62,7 @@ def handle(services: LocalServices, method: str, request: Any, reply: Reply) -> 
             reply.run(done.result)
 
     task = spawn(run())
-    reply.when_disconnected(lambda: wake_soon(task.cancel))
+    reply.when_disconnected(lambda: wake_soon(lambda: contender.is_entering or task.cancel()))
     task.add_done_callback(on_done)
 
 
@@ -108,6 +109,8 @@ class Contender:
     def __init__(self, services: LocalServices, reply: Reply) -> None:
         self.services = services
         self.reply = reply
+        self.is_entering = False
+        """Its key is being put. It must learn the outcome, so it can't be cancelled meanwhile."""
 
     async def lock(self, request: lockpb.LockRequest) -> lockpb.LockResponse:
         """Return once the lock is held."""
@@ -123,10 +126,12 @@ class Contender:
 
     async def campaign(self, request: electionpb.CampaignRequest) -> electionpb.CampaignResponse:
         """Return once the candidate leads. Campaigning again with a lease updates its value."""
-        async with self._contending(request, request.value) as (own_key, txn):
+        async with self._contending(request, request.value) as position:
+            own_key, txn = position
             if not txn.succeeded and _existing_key(txn).value != request.value:
                 await self.proclaim(electionpb.ProclaimRequest(leader=own_key, value=request.value))
-            await self._wait_oldest(own_key, _NOT_LEADER)
+            if not position.is_first:
+                await self._wait_oldest(own_key, _NOT_LEADER)
         return electionpb.CampaignResponse(header=txn.header, leader=own_key)
 
     async def proclaim(self, request: electionpb.ProclaimRequest) -> electionpb.ProclaimResponse:
@@ -203,29 +208,29 @@ class Contender:
     @asynccontextmanager
     async def _contending(self, request: Any, value: bytes) -> AsyncIterator[QueuePosition]:
         """Join the queue, and leave it if the block does not complete."""
-        entering = spawn(self._enter(request, value))
+        self.is_entering = True
+        position = await self._enter(request, value)
+        self.is_entering = False
         try:
-            yield await asyncio.shield(entering)
-            if not self.reply.open:  # the task's cancellation is still waiting for its turn
+            if self.reply.open:
+                yield position
+            if not self.reply.open:  # the task's cancellation was skipped, or waits for its turn
                 raise asyncio.CancelledError
         except BaseException as error:
-            withdrawal = spawn(self._withdraw(entering, request.lease))
+            withdrawal = spawn(self._withdraw(position, request.lease))
             if _has_code(error, Code.STOPPED):
                 # The client retries on another member, where a later delete would remove its key.
                 await asyncio.shield(withdrawal)
-            elif _has_code(error, Code.REMOVED) and entering.exception() is None:
+            elif _has_code(error, Code.REMOVED):
                 # REMOVED says that nothing was executed, but the key is in the queue.
                 raise refusal(Code.STOPPED) from None
             raise
 
-    async def _withdraw(self, entering: Awaitable[QueuePosition], callers_lease: int) -> None:
+    async def _withdraw(self, position: QueuePosition, callers_lease: int) -> None:
         """Delete the contender's key (invariant 1). If that fails, it expires with its lease."""
-        try:
-            position = await entering
-            if not (callers_lease and position.is_first):
+        if not (callers_lease and position.is_first):
+            with suppress(Refused):
                 await self.resign(electionpb.ResignRequest(leader=position.own))
-        except Refused as refused:
-            refused.__traceback__ = None  # it would form a cycle with `entering`
 
     async def _enter(self, request: Any, value: bytes) -> QueuePosition:
         """Put the contender's key, or read it if it exists. Also read the oldest key."""
@@ -272,10 +277,14 @@ class Contender:
         """
         predecessor = _first_key_range(own_key.name, "DESCEND")
         predecessor["max_create_revision"] = own_key.rev - 1
-        while (response := await self._call("KV/Range", **predecessor)).kvs:
-            async for _ in self._puts(response.kvs[0].key, b"", response.header.revision):
+        read = [{"request_range": predecessor}]
+        while True:
+            txn = await self._if_created(own_key, success=read, failure=read)
+            older = txn.responses[0].response_range.kvs
+            if not older:
+                break
+            async for _ in self._puts(older[0].key, b"", txn.header.revision):
                 pass
-        current: rpcpb.RangeResponse = await self._call("KV/Range", key=own_key.key)
-        if not current.kvs or current.kvs[0].create_revision != own_key.rev:
+        if not txn.succeeded:
             raise Refused(Grpc.UNKNOWN, expired)
-        return current.header
+        return txn.header
