@@ -160,7 +160,10 @@ def move_leader(node: NodeInterface, request: rpcpb.MoveLeaderRequest, reply: Re
     """Transfer leadership and respond once the target leads. Only the leader accepts this."""
     node.log_call("a client asked to transfer leadership", reply, {"to": f"{request.targetID:x}"})
     done = reply.then(lambda _: rpcpb.MoveLeaderResponse())
-    node.change_member(MemberOp.MOVE_LEADER, request.targetID, row=None, done=done)
+    if request.targetID == node.member_id == node.status().leader:
+        done(Code.OK, request.targetID)
+    else:
+        node.change_member(MemberOp.MOVE_LEADER, request.targetID, row=None, done=done)
 
 
 @linearizable

@@ -288,6 +288,15 @@ def test_membership_changes_are_passed_to_the_node(node, router):
     )
 
 
+@pytest.mark.parametrize("leader", [8, 9, 0])
+def test_only_the_leader_confirms_a_transfer_to_itself(node, router, leader):
+    node.seen = MemberStatus(1, 1, 1, leader, 1, 1, 1)
+    node.change_outcome = (Code.NOT_LEADER, 0)
+    refused = Grpc.FAILED_PRECONDITION, "etcdserver: not leader"
+    response = router.call(M + "MoveLeader", rpcpb.MoveLeaderRequest(targetID=8))
+    assert response == (rpcpb.MoveLeaderResponse() if leader == 8 else refused)
+
+
 @pytest.mark.parametrize("urls", [[], ["h:1"], ["ftp://h:1"], ["http://h"], ["http://h:1/x"]])
 def test_invalid_member_urls_are_refused(node, router, urls):
     for name, request in (
