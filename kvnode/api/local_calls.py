@@ -105,8 +105,12 @@ async def invoke(
     responses: list[bytes] = []
     ended: asyncio.Future[tuple[int, str]] = asyncio.get_running_loop().create_future()
 
+    def wake(status: int, text: str) -> None:
+        if not ended.cancelled():
+            ended.set_result((status, text))
+
     def on_end(status: int, text: str) -> None:
-        wake_soon(lambda: ended.cancelled() or ended.set_result((status, text)))
+        wake_soon(lambda: wake(status, text))
 
     call = services.open_local(path, responses.append, on_end, None, user, peer, author)
     try:
