@@ -59,8 +59,10 @@ class Result(NamedTuple):
 
 def result_of(comparison: Comparison, peer: Sequence[Cost], kvnode: Sequence[Cost]) -> Result:
     def row(name: str, field: str) -> Row:
-        sides = ([round(getattr(cost, field) * 1e6, 1) for cost in side] for side in (peer, kvnode))
-        return Row(name, "µs", *sides, higher=False)
+        def microseconds(side: Sequence[Cost]) -> list[float]:
+            return [round(getattr(cost, field) * 1e6, 1) for cost in side]
+
+        return Row(name, "µs", microseconds(peer), microseconds(kvnode), higher=False)
 
     name = comparison.name
     return Result(row(name, "seconds"), row(name + CPU, "cpu_seconds"), comparison.goal)

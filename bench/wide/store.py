@@ -9,6 +9,7 @@ from functools import cache
 from itertools import islice
 from pathlib import Path
 from ssl import SSLContext
+from typing import Any
 
 from bench.harness.rows import Options
 from bench.harness.servers import TIMEOUT_SECONDS, unstarted, urls_of
@@ -46,7 +47,7 @@ class Store:
 
     def client(self) -> Client:
         """Returns a client for what is not measured."""
-        login = {"user": USER, "password": PASSWORD} if self.token else {}
+        login: dict[str, Any] = {"user": USER, "password": PASSWORD} if self.token else {}
         return Client(self.urls[0], credentials=self.tls, timeout=TIMEOUT_SECONDS, **login)
 
     def tls_context(self, protocol: str) -> SSLContext | None:

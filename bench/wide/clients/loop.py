@@ -37,16 +37,18 @@ async def main(library: str, url: str, operation: str, name: str, *numbers: str)
         else:
             assert sum([len(await client.get_prefix(part)) for part in parts]) == expected
 
+    client: Any
     key, expected = name.encode(), int(numbers[0])
     # The peer refuses a response above 4 MiB, so it reads the tree in parts of a thousand folders.
     numbered = [b"%sservice%03d" % (key, part) for part in range(expected // PART_KEYS + 1)]
     parts = numbered if expected > PART_KEYS else [key]
+    connection: Any
     if library == "kvnode":
         from kvnode import AsyncClient
 
         connection = AsyncClient(url, timeout=60)
     else:
-        from etcd_client import Client
+        from etcd_client import Client  # type: ignore[import-not-found]
 
         connection = Client([url]).connect()
     async with connection as client:

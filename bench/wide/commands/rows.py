@@ -161,7 +161,7 @@ def _restore(keys: int, store: Store) -> Cost:
             server.argv[: len(CLI)] = [str(KVNODE)]  # the tests' launcher starts more slowly
         program = etcd.require("etcdutl") if store.is_etcd else KVNODE
         started = time.perf_counter()
-        argv = [program, "snapshot", "restore", snapshot, f"--data-dir={data_dir}"]
+        argv = [str(program), "snapshot", "restore", str(snapshot), f"--data-dir={data_dir}"]
         cost = run(argv, Path(folder), Output())
         with server, Client(server.address, TIMEOUT_SECONDS) as client:
             count = client.range(TREE, prefix=True, count_only=True).count

@@ -38,7 +38,8 @@ def main(endpoint: str, job: str, prefix: str, template: str = "") -> str:
     import jinja2
 
     with open(template) as file:
-        return jinja2.Template(file.read()).render(keys=tree.get, folders=lambda _: tree)
+        compiled: jinja2.Template = jinja2.Template(file.read())
+    return compiled.render(keys=tree.get, folders=lambda _: tree)
 
 
 if __name__ == "__main__":

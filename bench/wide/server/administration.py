@@ -46,7 +46,7 @@ def maintenance(data: Dataset) -> Iterator[Operation]:
         return step
 
     def is_serving(response: Any) -> bool:
-        return response.status == SERVING
+        return bool(response.status == SERVING)
 
     often = partial(repeated, clients=ONE_AND_MANY)
     yield often("status", "Maintenance/Status", {}, lambda r: r.leader and r.dbSize)

@@ -31,7 +31,7 @@ class Grpc(Connection):
 
     async def sender(self, rpc: Rpc, body: bytes) -> Callable[[], Awaitable[bytes]]:
         async def send() -> bytes:
-            response = loop.create_future()
+            response: asyncio.Future[tuple[int, bytes]] = loop.create_future()
             self._channel.call(path, body, self._metadata, response)
             status, payload = await response
             if status != STATUS_OK:

@@ -71,7 +71,8 @@ class Connection:
         raise NotImplementedError
 
     def encode(self, request: Any) -> bytes:
-        return request.SerializeToString()
+        body: bytes = request.SerializeToString()
+        return body
 
     def decode(self, rpc: Rpc, body: bytes) -> Any:
         return rpc.response.FromString(body)

@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 from google.protobuf import json_format
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosedOK
+from websockets.typing import Subprotocol
 
 from bench.wide.server.connection import Connection, RefusedError, Stream, over_stream
 from kvnode.api.http.json_gateway import PATHS
@@ -163,11 +164,12 @@ class WebSocket(Json):
 
     async def _upgrade(self, rpc: Rpc) -> Stream:
         scheme = self._url.scheme.replace("http", "ws")
+        token = self.store.token
         socket = await connect(
             f"{scheme}://{self._url.netloc}{HTTP_PATHS[rpc.path]}",
             ssl=self.store.tls_context("http/1.1"),
             # etcd ignores the header Authorization here.
-            subprotocols=["Bearer", self.store.token] if self.store.token else None,
+            subprotocols=list(map(Subprotocol, ["Bearer", token])) if token else None,
             compression=None,
             max_size=None,
             proxy=None,

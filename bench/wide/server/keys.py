@@ -44,7 +44,7 @@ def reads(data: Dataset) -> Iterator[Operation]:
         return step
 
     def has_count(response: Any) -> bool:
-        return response.range_response.count == data.list_keys
+        return bool(response.range_response.count == data.list_keys)
 
     key = {"key": numbered(PAGE, 0)}
     fast = {"clients": ONE_AND_MANY, "json_goal": 0.5}

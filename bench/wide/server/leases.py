@@ -113,7 +113,7 @@ def locks(data: Dataset) -> Iterator[Operation]:
         return step
 
     def is_proclaimed(response: Any) -> bool:
-        return response.kv.value == data.value
+        return bool(response.kv.value == data.value)
 
     write = partial(Operation, clients=ONE_AND_MANY, writes=True)
     yield write("lock and unlock", ("Lock/Lock", "Lock/Unlock"), partial(lock, False))

@@ -48,7 +48,7 @@ def in_turn(*steps: Step) -> Step:
 
 
 def has_header(response: Any) -> bool:
-    return response.header.cluster_id != 0
+    return bool(response.header.cluster_id)
 
 
 def under(prefix: bytes) -> dict[str, bytes]:
@@ -63,6 +63,6 @@ def puts(keys: list[bytes], value: bytes, lease: int = 0) -> list[dict[str, Any]
 
 async def new_lease(client: Connection) -> int:
     """Grants a lease until the end of the row."""
-    lease = (await client.ask("Lease/LeaseGrant", TTL=LONG_TTL)).ID
+    lease: int = (await client.ask("Lease/LeaseGrant", TTL=LONG_TTL)).ID
     client.cleanup.push_async_callback(client.ask, "Lease/LeaseRevoke", ID=lease)
     return lease
