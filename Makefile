@@ -30,6 +30,9 @@ help: ## print this list
 lint: setup ## check formatting, types, import layers and file sizes
 	@$(PY) -m tools.checks
 
+lint-all: lint ## also lint Go, JavaScript and shell; needs Go, Node.js and micromamba
+	@$(PY) -m tools.linters
+
 check: lint ## run the lint and the unit tests: after each edit
 	@$(PY) -m pytest -n auto --maxprocesses $$(($$(nproc) + 1)) $(QUICK) \
 	  -o testpaths=tests/unit $(ARGS)
@@ -190,4 +193,4 @@ release: ## build the release tarball in dist/
   bench bench-large bench-publish bench-core bench-costs bench-storm bench-network bench-stores \
   bench-gate sim sim-many sim-bugs sim-coverage fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs \
   docs-serve test-full test-upstream help bench-first-run bench-instructions lint wheel release \
-  data-rewrite peers clean bench-planned bench-imports bench-wide
+  data-rewrite peers clean bench-planned bench-imports bench-wide lint-all

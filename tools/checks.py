@@ -8,6 +8,7 @@ Prints the findings and exits with status 1 if any check fails.
 from __future__ import annotations
 
 import ast
+import os
 import re
 import subprocess
 import sys
@@ -80,6 +81,8 @@ CORE_SHARED = (
     "etcd_files.bolt_reader",
     "etcd_files.summary",
 )
+FOLDERS = (".ci", ".github", "bench", "bindings", "deploy", "examples", "kvnode", "tests", "tools")
+EXEMPT = Path(__file__).with_name("lint_exempt.txt")
 CYTHON = ("kvnode", "tests/ext")
 SETTINGS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]
 CYTHON_LINT = SETTINGS["cython-lint"]
@@ -125,6 +128,16 @@ def sources() -> list[Path]:
     return found
 
 
+def files_to_lint() -> list[Path]:
+    """Returns the files in FOLDERS that EXEMPT does not list, relative to the root."""
+    found: set[Path] = set()
+    for top in FOLDERS:
+        for folder, folders, names in os.walk(ROOT / top):
+            folders[:] = set(folders) - {"node_modules", "__pycache__"}
+            found.update(Path(folder, name).relative_to(ROOT) for name in names)
+    return sorted(found - set(map(Path, EXEMPT.read_text().splitlines())))
+
+
 def imported_names(path: Path) -> list[str]:
     """Returns the full name of everything that a file imports or cimports."""
     folder = ".".join(path.relative_to(ROOT).parent.parts)
@@ -141,6 +154,17 @@ def check_ruff() -> list[str]:
 
 def check_mypy() -> list[str]:
     return tool("mypy")
+
+
+def check_mypy_scripts() -> list[str]:
+    """Checks bench/ and tools/, but not what they import from exempt files and from the tests."""
+    files = [
+        str(path)
+        for path in files_to_lint()
+        if path.suffix == ".py" and path.parts[0] in ("bench", "tools")
+    ]
+    # With other options, it would invalidate the cache of check_mypy.
+    return tool("mypy", "--follow-imports=silent", "--cache-dir=.mypy_cache/scripts", *files)
 
 
 def attribute_findings(source: ast.ClassDef, declared: dict[str, str]) -> Iterator[str]:
@@ -441,6 +465,7 @@ def check_outside() -> list[str]:
 CHECKS: dict[str, Callable[[], list[str]]] = {
     "ruff": check_ruff,
     "mypy": check_mypy,
+    "mypy-scripts": check_mypy_scripts,
     "typed": check_typed,
     "cython-lint": check_cython,
     "layers": check_layers,
@@ -458,10 +483,10 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
 }
 
 
-def main() -> int:
+def main(checks: dict[str, Callable[[], list[str]]]) -> int:
     """Runs the checks named on the command line, or all of them by default."""
     with ThreadPoolExecutor() as pool:
-        results = {name: pool.submit(CHECKS[name]) for name in sys.argv[1:] or CHECKS}
+        results = {name: pool.submit(checks[name]) for name in sys.argv[1:] or checks}
     bad = 0
     for name, result in results.items():
         found = result.result()
@@ -473,4 +498,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(CHECKS))

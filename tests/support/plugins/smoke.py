@@ -7,12 +7,17 @@ are not slow. The rules are:
   3. Only the first case of a parametrized test runs. `smoke(cases=2)` asks for more.
   4. The run uses neither etcd nor the other Go programs, even if they are installed. So it
      leaves out each case that has `etcd` as a part of its ID.
+
+--after-smoke selects what such a run has not covered. That includes the smoke tests in files that
+import support/servers/etcd, because some of them also compare with etcd where it is available.
 """
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -24,6 +29,7 @@ DEVELOPMENT_TOOLS = ("tests/unit/bench/", "tests/unit/tools/")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--smoke", action="store_true", help="run only the tests of `make test`")
+    parser.addoption("--after-smoke", action="store_true", help="don't repeat `make test`")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -53,21 +59,30 @@ def smoke_cases(item: pytest.Item) -> int:
     return int(is_unit_test(item.nodeid))
 
 
+def smoke_tests(items: list[pytest.Item]) -> Iterator[pytest.Item]:
+    taken: Counter[str] = Counter()
+    for item in items:
+        test, _, case = item.nodeid.removesuffix("]").partition("[")
+        if taken[test] < smoke_cases(item) and "etcd" not in case.lower().split("-"):
+            taken[test] += 1
+            yield item
+
+
+@cache
+def imports_etcd(path: Path) -> bool:
+    return bool(re.search(r"support\.servers(\.| import .*\b)etcd\b", path.read_text()))
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(
     config: pytest.Config, items: list[pytest.Item]
 ) -> Generator[None, None, None]:
-    """Selects the smoke tests, before pytest filters the cases or changes their order."""
+    """Selects the tests, before pytest filters the cases or changes their order."""
+    left_out: set[pytest.Item] = set()
     if config.getoption("smoke"):
-        taken: Counter[str] = Counter()
-        selected, deselected = [], []
-        for item in items:
-            test, _, case = item.nodeid.removesuffix("]").partition("[")
-            if taken[test] < smoke_cases(item) and "etcd" not in case.lower().split("-"):
-                taken[test] += 1
-                selected.append(item)
-            else:
-                deselected.append(item)
-        config.hook.pytest_deselected(items=deselected)
-        items[:] = selected
+        left_out = set(items) - set(smoke_tests(items))
+    elif config.getoption("after_smoke"):
+        left_out = {item for item in smoke_tests(items) if not imports_etcd(item.path)}
+    config.hook.pytest_deselected(items=list(left_out))
+    items[:] = [item for item in items if item not in left_out]
     return (yield)

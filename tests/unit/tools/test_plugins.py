@@ -100,6 +100,23 @@ def test_full(): pass
     }
 
 
+def test_after_smoke_repeats_only_the_tests_that_may_use_etcd(tmp_path: Path) -> None:
+    tests = """
+import pytest
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("n", [1, 2])
+def test_marked(n): pass
+"""
+    (tmp_path / "test_both.py").write_text(f"from tests.support.servers import etcd{tests}")
+    output, _ = start(tmp_path, "smoke", tests, PYTEST_ADDOPTS="--after-smoke -rA").communicate()
+    assert set(re.findall(r"PASSED (.*)", output)) == {
+        "test_it.py::test_marked[2]",
+        "test_both.py::test_marked[1]",
+        "test_both.py::test_marked[2]",
+    }
+
+
 def test_skips_are_counted_by_reason(tmp_path: Path) -> None:
     tests = """
 from tests.support.plugins.skips import need_programs
