@@ -36,7 +36,7 @@ class TreeInfo(NamedTuple):
     name: str
     """Its name in LMDB, and in the findings of the scrubber."""
     since_format: int = FORMAT_FIRST
-    """A tree of a later format is absent until the first write, so an upgrade can be undone."""
+    """A tree of a later format stays empty until that is in force. Older databases lack it."""
     store_crc: bool = True
     """The store adds a CRC to each value, and checks it at every read. In the key index, it does
     so for the values that ask for it (_core/storage/store.pxd). The other trees have CRCs of their

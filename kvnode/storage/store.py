@@ -11,6 +11,8 @@ Invariants:
      When only the applier restarts, it takes over the tables, and the state stays where it was.
   3. The registry has tables of a generation only while that is current or is being built, so a
      later generation with the same number never inherits them.
+  4. The first writer of a stored or received database creates the trees that it lacks. It holds
+     use.lock exclusively until then, so no reader misses them.
 """
 
 from __future__ import annotations
@@ -37,6 +39,7 @@ from kvnode.base.trees import TREE_COUNT, TREE_META
 from kvnode.storage import layout
 from kvnode.storage.disk import files
 from kvnode.storage.disk.disk_space import DiskSpace, index_bytes
+from kvnode.storage.disk.reserve_file import START_BYTES, ReserveFile
 from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flush_position import FlushPosition, read_flushed, seal
 from kvnode.storage.flusher import Flusher, FlushPolicy, LmdbFlushTarget
@@ -144,6 +147,14 @@ def _recover_from_killed_processes(database: LmdbStore) -> None:
     database.begin_write().abort()
 
 
+def _create_trees(database: LmdbStore, root: Path) -> None:
+    """Works on a full disk too. The commit needs a few pages, and may rewrite the free list."""
+    with database.begin_read() as txn:
+        needed_bytes = START_BYTES + database.free_list_bytes(txn)
+    ReserveFile(root.parent).give_up(needed_bytes)
+    database.create_trees()
+
+
 def lock_writer(root: Path) -> FileIO:
     """Makes this process the only writer until the returned file is closed. Errors: InUseError."""
     return files.lock_file(
@@ -205,6 +216,9 @@ class WritableDatabase:
         with ExitStack() as on_error:
             on_error.callback(database.close)
             _recover_from_killed_processes(database)
+            if not database.has_all_trees:
+                assert fresh, "invariant 4"
+                _create_trees(database, self.root)
             memory_bytes = self.policy.memory_for(index_bytes(database))
             self.store = LayeredStore(
                 database, self.registry, self.generation, memory_bytes, random_u64()

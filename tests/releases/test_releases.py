@@ -21,8 +21,6 @@ from kvnode.base.wire import protos
 from kvnode.cli.fault import EXIT_FEATURE
 from kvnode.cli.main import run
 from kvnode.storage import layout, quarantine
-from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, decode_tail
-from kvnode.storage.snapshot.receive import IncomingFolder
 from tests.releases.stored import (
     AFTER_PLAN,
     PASSWORD,
@@ -33,6 +31,7 @@ from tests.releases.stored import (
     node_on,
     numbers,
     play,
+    receive_member_snapshot,
     replay,
 )
 from tests.releases.written import samples
@@ -230,14 +229,8 @@ def test_the_saved_plan_is_published(release: Release) -> None:
 def test_the_member_snapshot_is_installed(release: Release) -> None:
     state = release.files / "data/member/state"
     shutil.rmtree(layout.folder_of(state, layout.current_generation(state) or 0))
-    data = (release.files / "member-snapshot").read_bytes()
-    tail = decode_tail(data[-TAIL_BYTES:])
-    name = SnapshotID(tail.index, tail.term, tail.file, len(data))
-    incoming = IncomingFolder(state, tail.cluster, name)
-    incoming.open()
-    incoming.write(0, data)
-    incoming.finish()
-    quarantine.repair(state, tail.index, tail.term)
+    name = receive_member_snapshot(release.files / "member-snapshot", state)
+    quarantine.repair(state, name.index, name.term)
     release.check(release.files / "data", "resent", "contents")
 
 
