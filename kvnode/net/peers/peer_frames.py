@@ -224,21 +224,15 @@ class HashReport(NamedTuple):
     """A member's state hashes at the indexes that it remembers.
 
     In quarantine, `applied` is the index that a snapshot must reach. Otherwise it is the applied
-    index, or 0 if the sender could not go on without the receiver. An old member may use it only in
-    quarantine.
+    index, or 0 if the sender could not go on without the receiver.
 
-    A member reports hashes only from a verified database, and includes EMPTY_STATE. An old member
-    that lacks verification reports hashes from any database, but never that one. It compares it
-    like any other.
+    A member reports hashes only from a verified database. It includes EMPTY_STATE, by which a
+    member of 0.8 recognizes that.
     """
 
     quarantined: bool
     applied: int
     hashes: Mapping[int, int]
-
-    @property
-    def is_verified(self) -> bool:
-        return EMPTY_STATE.keys() <= self.hashes.keys()
 
     def encode(self) -> bytes:
         """Encodes u8 `quarantined`, u64 `applied`, then u64 (index, state hash) pairs."""

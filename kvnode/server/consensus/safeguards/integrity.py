@@ -30,9 +30,7 @@ Invariants:
   3. A mismatch counts only if it concerns the member's current hashes, not those from before a
      repair.
   4. Each alarm change is proposed once per term, and repeated only if it had no effect.
-  5. A majority without a verified member causes only a pending quarantine. Old members that lack
-     verification can form one.
-  6. After REPAIRS_MAX snapshots that failed verification, a member waits for another term.
+  5. After REPAIRS_MAX snapshots that failed verification, a member waits for another term.
 """
 
 import logging
@@ -115,7 +113,6 @@ class IntegrityMonitor:
         self.hashes: dict[int, int] = {}
         self.is_verified = False  # as the applier has last said
         self.is_verifying = False  # the hashes can't be reported yet
-        self.outvoted_until = 0.0  # see invariant 5
         self.repair_terms: list[int] = []  # of the repairs since the database was last verified
         self.generation = 0  # of the database, when the applier last connected
         self.alarms: set[int] = set()  # members with an active CORRUPT alarm, as applied here
@@ -163,7 +160,6 @@ class IntegrityMonitor:
         self.quarantine_reason = ""
         self.hashes = {}
         self.is_verifying = True
-        self.outvoted_until = 0.0
 
     def on_state_hashes(self, payload: bytes) -> None:
         """Handle the applier's STATE_HASHES frame."""
@@ -217,13 +213,10 @@ class IntegrityMonitor:
         return self.repair_terms.count(self.node.term) < REPAIRS_MAX
 
     def transfer_leadership(self) -> bool:
-        """Start a transfer to a verified member, or else to an old one that lacks verification."""
-        reports = self.recent_reports()
-        voters = set(self.node.configuration.voters)
-        verified = {member for member, report in reports.items() if report.is_verified}
-        reporting = {member for member, report in reports.items() if report.hashes}
-        start = self.leadership_transfer.try_start
-        return start(Cause.CORRUPT, voters - verified) or start(Cause.CORRUPT, voters - reporting)
+        """Start a transfer to a verified member."""
+        verified = {member for member, report in self.recent_reports().items() if report.hashes}
+        others = set(self.node.configuration.voters) - verified
+        return self.leadership_transfer.try_start(Cause.CORRUPT, others)
 
     def explain_wait(self) -> None:
         """Log, now and then, why this member is not being repaired."""
@@ -243,7 +236,7 @@ class IntegrityMonitor:
 
     def update_restrictions(self) -> None:
         """Decide whether this member serves clients, sends snapshots and accepts a repair."""
-        is_suspect = bool(self.quarantine_reason) or self.now < self.outvoted_until
+        is_suspect = bool(self.quarantine_reason)
         is_alone = self.node.configuration.voters == (self.member,)  # the alarm applies instead
         self.counters.set(
             QUARANTINE_PENDING, is_suspect and not is_alone and not self.applier.quarantined
@@ -255,23 +248,9 @@ class IntegrityMonitor:
     def on_mismatch(self, sender: int, mismatch: HashMismatch) -> None:
         """Handle the finding that this member differs from the majority."""
         index, right, own = astuple(mismatch)
-        if self.hashes.get(index) != own or own == right:
-            return
-        why = f"state hash {own:016x} at index {index}, a majority has {right:016x}"
-        if self.is_confirmed(mismatch):
+        if self.hashes.get(index) == own and own != right:
+            why = f"state hash {own:016x} at index {index}, a majority has {right:016x}"
             self.on_corruption(why)
-            return
-        self.outvoted_until = self.now + ABSENT_SECONDS
-        self.update_restrictions()
-        text = "this member refuses clients, because it differs from an unverified majority"
-        if self.repeats[text].should_log():
-            log.error(f"{text}. Upgrade the others: {_RUNBOOK}", extra={"fields": {"why": why}})
-
-    def is_confirmed(self, mismatch: HashMismatch) -> bool:
-        """Return whether a verified member has the majority's hash (invariant 5)."""
-        others = [report.hashes for report in self.recent_reports().values() if report.is_verified]
-        at_index = [hashes.get(mismatch.at) for hashes in (*others, self.reported_hashes())]
-        return mismatch.majority_hash in at_index
 
     def on_tick(self) -> None:
         """Answer the supervisor, and request the applier's hashes once a second."""
@@ -397,7 +376,7 @@ class IntegrityMonitor:
         log.error("a member's state differs from the majority's", extra={"fields": fields})
         if member == self.member:
             self.on_mismatch(member, mismatch)
-        elif self.is_confirmed(mismatch):  # an old member may lack this check
+        else:
             self.members.send(member, PeerFrame.HASH_MISMATCH, mismatch.encode(), urgent=True)
 
     def repair_members(self) -> None:

@@ -14,8 +14,7 @@ from kvnode.server.consensus.safeguards.integrity import IntegrityMonitor
 
 OWN = {7: 100}
 SAME = OWN | EMPTY_STATE
-OTHER_OF_0_3 = {7: 200}
-OTHER = OTHER_OF_0_3 | EMPTY_STATE
+OTHER = {7: 200} | EMPTY_STATE
 
 
 class Member:
@@ -67,10 +66,16 @@ def test_a_new_copy_does_not_settle_a_dispute_of_its_sender() -> None:
 @pytest.mark.parametrize("verified", [False, True])
 def test_only_a_verified_majority_causes_a_quarantine(verified: bool) -> None:
     member = Member(leader=2)
-    member.exchange(OTHER_OF_0_3, OTHER_OF_0_3, verified=verified)
-    assert member.counters[QUARANTINE_PENDING] and not member.has_asked_for(Frame.QUARANTINE)
-    member.exchange(OTHER_OF_0_3, OTHER, verified=verified)
+    member.exchange(OTHER, {}, verified=verified)
+    assert not member.has_asked_for(Frame.QUARANTINE)
+    member.exchange(OTHER, OTHER, verified=verified)
     assert member.has_asked_for(Frame.QUARANTINE)
+
+
+def test_a_report_shows_0_8_that_it_is_verified() -> None:
+    member = Member(leader=2)
+    member.exchange(SAME, SAME)
+    assert member.monitor.reported_hashes() == SAME
 
 
 def test_a_corrupt_follower_waits_until_the_leader_is_verified() -> None:
