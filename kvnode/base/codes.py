@@ -419,7 +419,7 @@ class Code(IntEnum):
         "kvnode: this request needs a newer data format: finish the cluster's upgrade first",
     )
     # The member was removed, and has executed nothing. etcd's Go client repeats a write only after
-    # this text, which is gRPC's own. Native clients get STOPPED, because older ones know that code.
+    # this text, which is gRPC's own. Native clients get STOPPED, after which they retry.
     REMOVED = 74, Grpc.UNAVAILABLE, "there is no connection available"
     METADATA_TOO_LONG = (
         75,

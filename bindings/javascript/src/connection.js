@@ -14,8 +14,7 @@ const SILENT_HEARTBEATS = 3, LATE_PONGS = 2, BYTES_PER_PONG = 2 << 20;
 const IDLE_HEARTBEATS = 10; // An idle connection uses only one in so many.
 // A gateway sends long messages in pieces. An impostor's frame could exhaust memory.
 const CURVE_FRAME_BYTES = 64 << 10;
-const NO_PROOF = 'the server did not prove that it has the CURVE key; '
-  + 'if it runs kvnode 0.7 or older, upgrade the node first';
+const NO_PROOF = 'the server did not prove that it has the CURVE key, so it may be an impostor';
 
 export class Connection {
   limits = null; // The latest HelloOk.

@@ -45,4 +45,4 @@ def check_proof(socket: zmq.Socket[bytes], message: bytes) -> None:
     """
     has_id = message[native.HEADER_BYTES :] == socket.getsockopt(zmq.ROUTING_ID)
     if not has_id or native.decode_header(message).opcode != Opcode.PROOF:
-        raise DecodeError(f"{NO_PROOF}; if it runs kvnode 0.7 or older, upgrade the node first")
+        raise DecodeError(f"{NO_PROOF}, so it may be an impostor")

@@ -174,8 +174,8 @@ def test_an_impostors_huge_frame_ends_the_connection(listener: socket.socket) ->
 
 
 @pytest.fixture
-def old_node() -> Iterator[str]:
-    """The URL of a CURVE server that answers PROOF as a node of version 0.7 does."""
+def refusing_server() -> Iterator[str]:
+    """The URL of a CURVE server that answers PROOF with an ERROR."""
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     router = context.socket(zmq.ROUTER)
     router.linger, router.curve_server, router.curve_secretkey = 0, True, SECRET.encode()
@@ -194,26 +194,28 @@ def old_node() -> Iterator[str]:
     thread.join()
 
 
-def test_a_command_says_to_upgrade_an_old_node(
-    old_node: str, key_file: Path, capfd: pytest.CaptureFixture[str]
+def test_a_command_takes_an_error_for_no_proof(
+    refusing_server: str, key_file: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     for timeout in "500ms", "5s", "50s":  # a busy machine may not connect in time
-        assert run([*curve_flags(old_node, key_file), f"--command-timeout={timeout}", "get", "a"])
+        assert run(
+            [*curve_flags(refusing_server, key_file), f"--command-timeout={timeout}", "get", "a"]
+        )
         error = capfd.readouterr().err
         if NO_PROOF in error:
             break
-    assert "upgrade the node first" in error
+    assert "may be an impostor" in error
     assert "must be HELLO" not in error
 
 
 def test_a_client_fails_over_to_a_node_that_gives_the_proof(
-    old_node: str, listener: socket.socket, key_file: Path, tmp_path: Path
+    refusing_server: str, listener: socket.socket, key_file: Path, tmp_path: Path
 ) -> None:
     (tmp_path / "allowed").write_text(PUBLIC)
     flags = f"--zmq-key-file={key_file}", f"--zmq-allowed-keys-file={tmp_path}/allowed"
     keys = Credentials(curve_key=str(key_file), curve_server_key=PUBLIC)
     with Node(tmp_path / "data", *flags) as node:
-        urls = [old_node, url_of(listener), node.endpoint]
+        urls = [refusing_server, url_of(listener), node.endpoint]
         with Client(urls, timeout=60, credentials=keys) as client:
             client.put("a", bytes(1 << 20))  # it is longer than the client's limit on frames
             assert client.get("a").value == bytes(1 << 20)

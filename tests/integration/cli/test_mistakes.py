@@ -187,7 +187,7 @@ def test_a_silent_cluster_gets_no_advice_to_start_a_new_node() -> None:
     ("reason", "advice"),
     [
         ("etcdserver: no leader", "a majority"),
-        ("this member sees no leader", "a majority"),  # as release 0.4 refuses a HELLO
+        (phrases.SEES_NO_LEADER, "a majority"),
         (f"{phrases.HTTP_STATUS} 502", "a proxy"),
         (phrases.DNS_TIMEOUT, "host name"),
         (phrases.PLAIN_HANDSHAKE_FAILED, "--curve-key"),
