@@ -40,7 +40,6 @@ EVERYTHING = {
     "tolerations": [{"key": "storage", "operator": "Exists"}],
     "priorityClassName": "system-cluster-critical",
     "podAnnotations": {"prometheus.io/scrape": "true"},
-    "listenAddress": "[::]",
 }
 ARCHIVER = {
     "archive": "s3://bucket/kvnode",

@@ -1,7 +1,7 @@
 {{- with .Values.backup }}
 {{- if .follow }}
 {{- $command := include "kvnode.backupCommand" . | fromJsonArray }}
-{{- $command = concat $command (list "--follow" (printf "--keep=%s" .keep) (printf "--listen-metrics=%s:2381" ($.Values.listenAddress | default "0.0.0.0"))) -}}
+{{- $command = concat $command (list "--follow" (printf "--keep=%s" .keep) "--listen-metrics=0.0.0.0:2381") -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:

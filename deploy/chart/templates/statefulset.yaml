@@ -1,7 +1,6 @@
 {{- $name := include "kvnode.name" . }}
 {{- $labels := include "kvnode.labels" (list . "member") | fromYaml | toJson }}
 {{- $self := list . "$(POD_NAME)" }}
-{{- $listen := .Values.listenAddress | default "0.0.0.0" }}
 {{- $tls := .Values.tls }}
 {{- $secrets := dict "server" $tls.serverSecret "client" $tls.clientSecret "peer" $tls.peerSecret "native" .Values.nativeSecret }}
 {{- $founders := list }}
@@ -59,9 +58,9 @@ spec:
             - --initial-cluster={{ join "," $founders }}
             - --initial-advertise-peer-urls={{ include "kvnode.peerURL" $self }}
             - --advertise-client-urls={{ include "kvnode.clientURL" $self }}
-            - --listen-client-urls={{ include "kvnode.clientScheme" . }}://{{ $listen }}:2379
-            - --listen-peer-urls={{ include "kvnode.peerScheme" . }}://{{ $listen }}:2380
-            - --listen-metrics-urls=http://{{ $listen }}:2381
+            - --listen-client-urls={{ include "kvnode.clientScheme" . }}://0.0.0.0:2379
+            - --listen-peer-urls={{ include "kvnode.peerScheme" . }}://0.0.0.0:2380
+            - --listen-metrics-urls=http://0.0.0.0:2381
             {{- if $tls.serverSecret }}
             - --cert-file=/etc/kvnode/server/tls.crt
             - --key-file=/etc/kvnode/server/tls.key
@@ -81,7 +80,7 @@ spec:
             {{- end }}
             {{- end }}
             {{- if .Values.nativeSecret }}
-            - --listen-zmq-urls=tcp://{{ $listen }}:2382
+            - --listen-zmq-urls=tcp://0.0.0.0:2382
             - --zmq-key-file=/etc/kvnode/native/secret-key
             - --zmq-allowed-keys-file=/etc/kvnode/native/allowed-keys
             {{- else }}
