@@ -182,6 +182,15 @@ cdef inline void read_bytes(const Fields *fields, uint32_t number, kv_slice *out
         out[0] = fields.data
 
 
+cdef inline kv_slice bytes_field(kv_slice message, uint32_t number) noexcept nogil:
+    """Returns one field of a message. It is empty if there is none."""
+    cdef Fields fields = fields_of(message.p, message.n)
+    cdef kv_slice found = kv_slice(NULL, 0)
+    while next_field(&fields):
+        read_bytes(&fields, number, &found)
+    return found
+
+
 cdef inline void read_int(const Fields *fields, uint32_t number, int64_t *out) noexcept nogil:
     if fields.tag == number << 3:
         out[0] = <int64_t>fields.value

@@ -40,7 +40,6 @@ cdef bint is_utf8(kv_slice text) noexcept nogil
 cdef bint is_author(int32_t kind, kv_slice name) noexcept nogil
 cdef Code check_message(kv_slice message) noexcept nogil
 
-cdef kv_slice stamp_of_kv(kv_slice kv) noexcept nogil
 cdef Code decode_stamp(kv_slice body, StampMessage *out) noexcept nogil
 cdef void put_stamp(kv_buf *buf, const StampMessage *stamp) noexcept nogil
 cdef void put_stamp_field(kv_buf *buf, const StampMessage *stamp) noexcept nogil

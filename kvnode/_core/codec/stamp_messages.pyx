@@ -26,7 +26,6 @@ from kvnode._core.bytes.protobuf_fields cimport (
     read_int,
 )
 from kvnode._core.codec.field_numbers cimport (
-    FIELD_KEY_VALUE_STAMP,
     FIELD_STAMP_AUTHOR,
     FIELD_STAMP_KIND,
     FIELD_STAMP_MESSAGE,
@@ -92,15 +91,6 @@ cdef Code check_message(kv_slice message) noexcept nogil:
     if message.n > message_bytes_max:
         return CODE_MESSAGE_TOO_LONG
     return CODE_OK if is_utf8(message) else CODE_MALFORMED
-
-
-cdef kv_slice stamp_of_kv(kv_slice kv) noexcept nogil:
-    """Returns the encoded Stamp in a KeyValue message. It is empty if there is none."""
-    cdef Fields fields = fields_of(kv.p, kv.n)
-    cdef kv_slice stamp = kv_slice(NULL, 0)
-    while next_field(&fields):
-        read_bytes(&fields, FIELD_KEY_VALUE_STAMP, &stamp)
-    return stamp
 
 
 cdef Code decode_stamp(kv_slice body, StampMessage *out) noexcept nogil:

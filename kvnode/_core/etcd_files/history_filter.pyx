@@ -19,6 +19,7 @@ from libc.stdint cimport int64_t
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_put_bytes, kv_put_varint, kv_slice
 from kvnode._core.bytes.protobuf_fields cimport (
     Fields,
+    bytes_field,
     bytes_field_size,
     fields_of,
     int_field_size,
@@ -29,13 +30,13 @@ from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.bucket_keys cimport ETCD_REVISION_BYTES, is_tombstone_name, main_of_name
 from kvnode._core.codec.changes cimport EncodedEvent, next_change
 from kvnode._core.codec.field_numbers cimport (
+    FIELD_KEY_VALUE_STAMP,
     LONG_TAG_KEY_VALUE_STAMP,
     TAG_EVENT_KV,
     TAG_EVENT_TYPE,
     TAG_WATCH_RESPONSE_EVENTS,
 )
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
-from kvnode._core.codec.stamp_messages cimport stamp_of_kv
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, BucketWalk
 from kvnode._core.shared.codes cimport CODE_OK
 
@@ -97,7 +98,7 @@ cdef class HistoryFilter:
             # that is kept gets it (invariant 3).
             if change.revision != revision:
                 revision = change.revision
-                stamp = stamp_of_kv(change.kv)
+                stamp = bytes_field(change.kv, FIELD_KEY_VALUE_STAMP)
             if first <= revision <= last and self.keeps(kv_of(&change).key, revision):
                 self.append(&change, stamp)
                 stamp.n = 0
@@ -107,7 +108,7 @@ cdef class HistoryFilter:
         """Adds an event to `events`, and gives it `stamp` unless it has one."""
         kv_buf_clear(&self.kv)
         kv_put_bytes(&self.kv, change.kv.p, change.kv.n)
-        if stamp.n and not stamp_of_kv(change.kv).n:
+        if stamp.n and not bytes_field(change.kv, FIELD_KEY_VALUE_STAMP).n:
             kv_put_varint(&self.kv, LONG_TAG_KEY_VALUE_STAMP)
             kv_put_varint(&self.kv, stamp.n)
             kv_put_bytes(&self.kv, stamp.p, stamp.n)

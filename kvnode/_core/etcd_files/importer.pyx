@@ -21,7 +21,14 @@ from libc.stdint cimport INT64_MAX, UINT32_MAX, UINT64_MAX, int64_t, uint8_t, ui
 from libc.string cimport memcmp, memset
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free, kv_put_bytes, kv_slice
-from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_bytes, read_int
+from kvnode._core.bytes.protobuf_fields cimport (
+    Fields,
+    bytes_field,
+    fields_of,
+    next_field,
+    read_bytes,
+    read_int,
+)
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.bucket_keys cimport (
     ETCD_REVISION_BYTES,
@@ -34,8 +41,9 @@ from kvnode._core.codec.bucket_keys cimport (
     main_of_name,
 )
 from kvnode._core.codec.changes cimport EncodedEvent, next_change
+from kvnode._core.codec.field_numbers cimport FIELD_KEY_VALUE_METADATA, FIELD_KEY_VALUE_STAMP
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
-from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp_of_kv
+from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, BucketWalk
 from kvnode._core.etcd_files.history_filter cimport HistoryFilter
 from kvnode._core.etcd_files.key_sorter cimport KeyTable
@@ -57,7 +65,7 @@ from kvnode._core.mvcc.key_index cimport (
     index_write,
     size_code,
 )
-from kvnode._core.mvcc.key_metadata cimport NewMetadata, metadata_of_kv, write_metadata
+from kvnode._core.mvcc.key_metadata cimport NewMetadata, write_metadata
 from kvnode._core.mvcc.lease_keys cimport (
     LEASE_KEY_BYTES,
     decode_lease_entry,
@@ -391,7 +399,7 @@ cdef class Importer:
         stamp.message = kv_slice(NULL, 0)
         if main != self.stamped_revision:
             self.stamped_revision = main
-            encoded = stamp_of_kv(kv)
+            encoded = bytes_field(kv, FIELD_KEY_VALUE_STAMP)
             if encoded.n == 0 and self.stamps is not None:
                 self.stamps.advance(name)  # an entry applies to all revisions up to the next one
                 encoded = kv_slice(self.stamps.current.p, self.stamps.current.n)
@@ -445,7 +453,7 @@ cdef class Importer:
             new.lease = <uint64_t>kv.lease
             new.size_code = size_code(kv.value.n)
             if self.walk is None:
-                metadata.data = metadata_of_kv(value)
+                metadata.data = bytes_field(value, FIELD_KEY_VALUE_METADATA)
             elif self.metadata.advance(name):
                 metadata.data = kv_slice(self.metadata.current.p, self.metadata.current.n)
         return self.add_stamp(main, name, value) or self.store_version(&kv, &new, &metadata)

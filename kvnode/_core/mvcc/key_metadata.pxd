@@ -17,7 +17,6 @@ cdef Status free_metadata(StoreTxn txn, const Record *record) noexcept nogil
 
 cdef Status read_metadata(StoreTxn txn, const Record *record, kv_slice *metadata) noexcept nogil
 cdef Status append_metadata(StoreTxn txn, const Record *record, kv_buf *out) noexcept nogil
-cdef kv_slice metadata_of_kv(kv_slice kv) noexcept nogil
 
 cdef Status decode_metadata_entry(
     kv_slice key, kv_slice value, uint64_t *main, uint32_t *sub

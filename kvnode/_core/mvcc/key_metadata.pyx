@@ -17,8 +17,7 @@ without metadata needs no search, and a lost entry is found to be corruption.
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_put_bytes, kv_put_varint
-from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_bytes
-from kvnode._core.codec.field_numbers cimport FIELD_KEY_VALUE_METADATA, LONG_TAG_KEY_VALUE_METADATA
+from kvnode._core.codec.field_numbers cimport LONG_TAG_KEY_VALUE_METADATA
 from kvnode._core.mvcc.records cimport (
     REC_KEY_BYTES,
     REC_METADATA,
@@ -92,15 +91,6 @@ cdef Status append_metadata(StoreTxn txn, const Record *record, kv_buf *out) noe
         kv_put_varint(out, metadata.n)
         kv_put_bytes(out, metadata.p, metadata.n)
     return rc
-
-
-cdef kv_slice metadata_of_kv(kv_slice kv) noexcept nogil:
-    """Returns the metadata in a KeyValue message. It is empty if there is none."""
-    cdef Fields fields = fields_of(kv.p, kv.n)
-    cdef kv_slice metadata = kv_slice(NULL, 0)
-    while next_field(&fields):
-        read_bytes(&fields, FIELD_KEY_VALUE_METADATA, &metadata)
-    return metadata
 
 
 cdef Status decode_metadata_entry(
