@@ -3,6 +3,7 @@
 It makes the same changes twice. The first round is flushed to the database. The second is only in
 the WAL when the node is killed. The expected contents are what the node answered before that.
 A release that stores something new adds it here. stored.py describes the files.
+It then runs record_saved.py, for the files that commands save.
 """
 
 from __future__ import annotations
@@ -11,7 +12,6 @@ import json
 import random
 import select
 import shutil
-import tarfile
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing
@@ -37,7 +37,9 @@ from kvnode.proto import POOL
 from kvnode.storage.snapshot.file_format import SnapshotID
 from kvnode.storage.snapshot.send import OutgoingFile, SnapshotCopy
 from kvnode.storage.store import open_for_write
+from tests.cluster.versions.builds import NEW
 from tests.ext.memory_store import MemStore
+from tests.releases.record_saved import record_saved
 from tests.releases.stored import (
     PASSWORD,
     PLAN_PREFIX,
@@ -46,6 +48,7 @@ from tests.releases.stored import (
     export,
     node_on,
     numbers,
+    pack,
     play,
     replay,
 )
@@ -182,6 +185,7 @@ def administer(node: Node, round: str) -> None:
         root.do(Kind.LEASE_GRANT, ID=300, TTL=1_000_000)
         root.do(Kind.LEASE_PURGE, ID=300, address="127.0.0.1")
         root.do(Kind.RECORD_BACKUP, age_seconds=60)
+        root.do(Kind.RECORD_BACKUP, name=round.encode())
         root.do(Kind.DOWNGRADE, action="CANCEL")
         root.do(Kind.DOWNGRADE, action="ENABLE", version=DOWNGRADE)
         for action in "ACTIVATE", "DEACTIVATE":
@@ -209,6 +213,9 @@ def write_keys(node: Node, round: str) -> tuple[int, int]:
             user.do(Kind.PUT, **put("long/" + "k" * 600 + end))
         many = [put(f"many/{number:03}") for number in range(600)]  # several blocks
         user.do(Kind.PUBLISH, puts=many, message="Why not")
+        typed = [put(f"typed/{name}", metadata=b"opaque") for name in ("kept", "overwritten")]
+        user.do(Kind.PUBLISH, puts=typed)
+        user.do(Kind.PUT, **put("typed/overwritten"))
         user.do(Kind.DELETE_RANGE, key=many[100]["key"], range_end=many[110]["key"])
         user.do(Kind.PUT_BATCH, puts=[put("history", b"%d" % number) for number in range(70)])
         user.do(Kind.TXN_BATCH, txns=[{"success": [{"request_put": put("txn")}]}])
@@ -237,7 +244,7 @@ def session_writes(round: str, session: int) -> list[Step]:
 def contents(expiries: dict[str, int], time_ms: int) -> Iterator[Step]:
     """Reads what the directory, the snapshot, the backup and the archive all have."""
     yield hello("root")
-    yield ask(Kind.RANGE, **ALL, stamps=True)
+    yield ask(Kind.RANGE, **ALL, stamps=True, metadata=True)
     yield ask(Kind.HASH_KV)
     yield ask(Kind.OWNED_LEASES, user="flushed")  # an archive has only its snapshot's owners
     yield ask(Kind.REVISION_AT, time_ms=time_ms)
@@ -250,9 +257,9 @@ def contents(expiries: dict[str, int], time_ms: int) -> Iterator[Step]:
         yield ask(Kind.ROLE_GET, role=round)
         yield ask(Kind.PUT, key=b"anonymous")  # refused
         yield ask(Kind.LEASE_TIME_TO_LIVE, ID=lease, keys=True)
-        for name in "leased", "large/", "long/", "many/000", "once":
+        for name in "leased", "large/", "long/", "many/000", "once", "typed/":
             start = key_of(round, name)
-            yield ask(Kind.RANGE, key=start, range_end=start + b"z", stamps=True)
+            yield ask(Kind.RANGE, key=start, range_end=start + b"z", stamps=True, metadata=True)
         yield ask(Kind.RANGE, **prefix(round), count_only=True, revision=expiries[round] - 74)
         yield ask(Kind.RANGE, key=key_of(round, "history"), revision=expiries[round] - 70)
         yield stream(
@@ -389,8 +396,9 @@ def fill(files: Path, lines: list[str]) -> tuple[dict[str, Any], int]:
 
 def save_plan(files: Path, *flags: str) -> None:
     """Saves a plan that adds, changes, keeps, prunes and excludes keys: see stored.AFTER_PLAN."""
-    source = files.parent / "source.json"
-    source.write_text(json.dumps({"new": "added", "0": "changed", **dict.fromkeys("1234567", "v")}))
+    source = files.parent / "source.yaml"
+    # A name that is a number without quotes gets metadata.
+    source.write_text("new: added\n0: changed\n" + "".join(f'"{n}": v\n' for n in "1234567"))
     assert (
         run(
             [
@@ -423,11 +431,6 @@ def kinds_for_the_log() -> set[Kind]:
     return {kind for kind, code in codes.items() if code != Code.UNKNOWN_KIND} - {Kind.RANGE}
 
 
-def without_owner(item: tarfile.TarInfo) -> tarfile.TarInfo:
-    item.uid, item.gid, item.uname, item.gname = 0, 0, "", ""
-    return item
-
-
 def record(scratch: Path, folder: Path) -> None:
     files, lines = scratch / "files", list(numbers())
     files.mkdir()
@@ -452,9 +455,7 @@ def record(scratch: Path, folder: Path) -> None:
     (folder / "written.json").write_text(json.dumps(written, indent=1) + "\n")
     (folder / "numbers.txt").write_text("".join(f"{line}\n" for line in lines))
     (folder / "expected.json").write_text(json.dumps(stored | expected, indent=1) + "\n")
-    with tarfile.open(folder / "files.tar.xz", "w:xz") as packed:
-        for path in sorted(files.iterdir()):
-            packed.add(path, path.name, filter=without_owner)
+    pack(files, folder / "files.tar.xz")
 
 
 def main() -> None:
@@ -467,6 +468,7 @@ def main() -> None:
         f"Created {folder}: review it, and add this line to FROZEN in test_releases.py:\n"
         f'    "{folder.name}": "{checksum_of(folder)}",'
     )
+    record_saved(NEW)
 
 
 if __name__ == "__main__":

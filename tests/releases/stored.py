@@ -15,6 +15,7 @@ Callers: record.py writes these files once, and test_releases.py checks them fro
 from __future__ import annotations
 
 import hashlib
+import tarfile
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -104,6 +105,18 @@ def checksum_of(folder: Path) -> str:
         for path in sorted(folder.glob("[!.]*"))
     ]
     return hashlib.sha256("".join(lines).encode()).hexdigest()
+
+
+def pack(folder: Path, tarball: Path) -> None:
+    """Packs what is in `folder`, without the names of its owner."""
+
+    def without_owner(item: tarfile.TarInfo) -> tarfile.TarInfo:
+        item.uid, item.gid, item.uname, item.gname = 0, 0, "", ""
+        return item
+
+    with tarfile.open(tarball, "w:xz") as packed:
+        for path in sorted(folder.iterdir()):
+            packed.add(path, path.name, filter=without_owner)
 
 
 def receive_member_snapshot(file: Path, state: Path) -> SnapshotID:

@@ -17,6 +17,7 @@ import yaml
 from kvnode import __version__, connect, pipeline
 from kvnode.base.codes import Kind
 from kvnode.base.errors import RequestError
+from kvnode.base.versions import FORMAT_METADATA
 from kvnode.base.wire import protos
 from kvnode.cli.fault import EXIT_FEATURE
 from kvnode.cli.main import run
@@ -47,6 +48,7 @@ FROZEN = {
     "0.6": "b1b109b3a486076d17a344437fbfd8f99c749f51f5060cb547abc9b875f4773c",
     "0.7": "81d3183b202c8ac12e0a9e0d1cc6a0403b344684c4e1b61d31bb9a3d28c26ff9",
     "0.8": "fbc13b72d727845c2400270bb9e8917a72ced55d72254dde8ff34f2d5224eb66",
+    "0.9": "35e30d1c5b23fda8b34c75862e60c3e38db213274b884fa5343c783db05a1c6b",
 }
 """The checksum of each release's folder. A line is added at the release, and never changes."""
 RESERVED = re.compile(r"PeerFrame\.\w+ = (38|39)|raft\.CONTEXT_\w+ = 3")
@@ -221,8 +223,10 @@ def test_the_saved_plan_is_published(release: Release) -> None:
             == 0
         ), RECIPE
         with connect(url, user="root", password=PASSWORD) as client:
-            found = client.range(PLAN_PREFIX, prefix=True).kvs
+            found = client.range(PLAN_PREFIX, prefix=True, metadata=True).kvs
     assert {kv.key.decode().removeprefix(PLAN_PREFIX): kv.value for kv in found} == AFTER_PLAN
+    has_metadata = release.expected["replay"]["entry_formats"][-1] >= FORMAT_METADATA
+    assert bool(found[0].metadata) == has_metadata
 
 
 @pytest.mark.skipif(OWN != RELEASED, reason="this build has another series of LMDB")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import subprocess
+import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
@@ -32,6 +33,11 @@ class Build:
     version: str
     folder: Path
     cli: list[str]
+
+    @classmethod
+    def of(cls, folder: Path) -> Build:
+        version = tomllib.loads((folder / "pyproject.toml").read_text())["project"]["version"]
+        return cls(version, folder, [str(folder / PYTHON), *CLI[1:]])
 
     @property
     def env(self) -> dict[str, str]:
@@ -67,6 +73,6 @@ def build_previous() -> Build:
     need_programs("git")
     if subprocess.run(["git", "cat-file", "-e", PREVIOUS_COMMIT], cwd=ROOT).returncode:
         pytest.skip("needs Git's whole history")
-    folder = checkout(PREVIOUS_COMMIT)
-    launcher = [str(folder / PYTHON), "-m", "tests.support.servers.patched_node"]
-    return Build(PREVIOUS_VERSION, folder, launcher)
+    build = Build.of(checkout(PREVIOUS_COMMIT))
+    assert build.version == PREVIOUS_VERSION
+    return build

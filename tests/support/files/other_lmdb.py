@@ -41,9 +41,14 @@ def convert(data: Path, series: str) -> None:
         data.write_bytes(Path(folder, "data.mdb").read_bytes().ljust(data.stat().st_size, b"\0"))
 
 
+def convert_databases(folder: Path) -> None:
+    """Makes the released data directories in `folder` readable for this build."""
+    if OWN != RELEASED:
+        for data in folder.glob("*/member/state/*/data.mdb"):
+            convert(data, OWN)
+
+
 def unpack_release(release: Path, folder: Path) -> None:
     """Unpacks the files of a folder in tests/data, with a database that this build can read."""
     unpack(release / "files.tar.xz", folder)
-    if OWN != RELEASED:
-        for data in folder.glob("data/member/state/*/data.mdb"):
-            convert(data, OWN)
+    convert_databases(folder)
