@@ -24,6 +24,8 @@ from tests.releases.stored import receive_member_snapshot
 from tests.support.files.other_lmdb import OWN, RELEASED, unpack_release
 from tests.support.paths import DATA
 
+MAIN_ENTRIES_OFFSET = 120  # in a meta page: how many trees LMDB has
+
 
 @pytest.fixture(params=["0.1", "0.8"])
 def state(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
@@ -81,6 +83,18 @@ def test_a_tree_with_a_corrupt_name_is_not_created_again(state: Path) -> None:
     with pytest.raises(CorruptionError):
         open_for_write(state)
     assert data_file(state).read_bytes() == corrupt
+
+
+@pytest.mark.skipif(OWN != RELEASED, reason="the offset is that of LMDB 0.9")
+def test_a_corrupt_number_of_trees_hides_none(state: Path) -> None:
+    open_for_write(state).close()
+    with data_file(state).open("r+b") as file:
+        for meta_page in 0, 4096:
+            file.seek(meta_page + MAIN_ENTRIES_OFFSET)
+            file.write(bytes([TREE_COUNT - 1]))
+    assert trees_in(state) == TREE_COUNT - 1
+    with closing(open_database(state)[0]) as database:
+        assert database.has_all_trees
 
 
 @pytest.mark.skipif(OWN != RELEASED, reason="this build has another series of LMDB")
