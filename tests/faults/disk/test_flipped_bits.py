@@ -105,7 +105,7 @@ def test_a_later_tree_with_a_corrupt_name_is_not_taken_for_empty(layout: NodeLay
     path = database_path(Path(layout.state))
     for name in re.finditer(b"lease_owners", path.read_bytes()):
         flip(path, name.end() - 1, 0)
-    with pytest.raises(CorruptionError, match="open trees"):
+    with pytest.raises(CorruptionError, match="has no tree"):
         open_for_write(layout.state)
 
 
