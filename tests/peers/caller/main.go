@@ -2,8 +2,7 @@
 //
 // It has a connection to each member, and on each a watch of the prefix. Every request goes to the
 // next member, as with the client's own balancer. A put or a read names a random key that the prefix
-// has. A list reads the whole prefix, and counts as one request. A "cached_get" does what
-// Kubernetes 1.38 does for a GET. Its two parts are also reported, as "revision" and "progress".
+// has. A list reads the whole prefix, and counts as one request.
 //
 // Each line of input is a load in JSON. The answer is a line with the figures of each kind of
 // request. A failed request, a list that misses a key, or a watch that misses an event, ends the
@@ -49,7 +48,6 @@ type figures struct {
 type member struct {
 	*clientv3.Client
 	events atomic.Int64
-	cache  func() *watchCache // connects at its first use
 }
 
 type caller struct {
@@ -138,12 +136,6 @@ func (c *caller) call(l load) {
 		if count := c.list(m, l.PageKeys); count != len(c.keys) {
 			log.Fatalf("a list returned %d of %d keys", count, len(c.keys))
 		}
-	case "cached_get":
-		revision := must(m.cache().Get(context.Background(), cachedPrefix)).Header.Revision
-		c.record("revision", start)
-		if read := time.Now(); m.cache().waitFor(revision) {
-			c.record("progress", read)
-		}
 	default:
 		log.Fatal("unknown kind of request: ", kind)
 	}
@@ -210,8 +202,7 @@ func main() {
 	c := caller{prefix: *prefix}
 	for url := range strings.SplitSeq(*endpoints, ",") {
 		config := clientv3.Config{Endpoints: []string{url}, TLS: must(files.ClientConfig())}
-		cache := sync.OnceValue(func() *watchCache { return newWatchCache(config) })
-		c.members = append(c.members, &member{Client: must(clientv3.New(config)), cache: cache})
+		c.members = append(c.members, &member{Client: must(clientv3.New(config))})
 	}
 	c.prepare()
 	input, output := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
