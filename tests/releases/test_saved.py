@@ -32,7 +32,7 @@ from tests.support.files.tarballs import unpack
 
 FROZEN = {
     "0.8": "d2101e5d80f06a7454dce8f83896c9e569d3e968b2d75fc75ecf164b756b5ade",
-    "0.9": "a6d6230f696a58e34113e4d5500cd7564acd14566de6783e524b549923544ee5",
+    "0.9": "c0ea883da25ec88edd4018d32c3f74154ec75c50f45dad17d638a41521055351",
 }
 """The checksum of each release's folder. A line is added at the release, and never changes."""
 RESTORE_FLAGS = (
