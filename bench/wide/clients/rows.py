@@ -22,7 +22,7 @@ from bench.harness.servers import TIMEOUT_SECONDS
 from bench.wide.comparison import TOOL_GOAL, Comparison, Cost
 from bench.wide.dataset import FOLDER_KEYS, TREE, Dataset
 from bench.wide.store import Store
-from kvnode.loadgen.output.summary import describe_clients
+from kvnode.loadgen.results import describe_clients
 from tests.ecosystem import programs
 from tests.support.servers.etcd import PEERS
 

@@ -19,7 +19,7 @@ from bench.wide.server.http import Json, WebSocket
 from bench.wide.server.operation import ONE, ONE_AND_MANY, Operation
 from bench.wide.store import Store
 from kvnode._core.shared.metrics import PROBES
-from kvnode.loadgen.output.summary import describe_clients
+from kvnode.loadgen.results import describe_clients
 
 TIMEOUT_SECONDS = 20
 INTERFACES = {"gRPC": Grpc, "JSON": Json, "WebSocket": WebSocket, "ZeroMQ": ZeroMq}
