@@ -118,10 +118,7 @@ def _hint_for_outage(text: str) -> str:
             "a proxy has answered, but it can't reach a node: check the proxy's log and the nodes"
         )
     if phrases.NO_PROOF in text:
-        return (
-            "upgrade the nodes before their CURVE clients; "
-            "if they are newer than 0.7, an impostor may be answering at this address"
-        )
+        return "check that --endpoints names the node, and that nobody intercepts the connection"
     if phrases.PLAIN_HANDSHAKE_FAILED in text:
         return _hint_for_last_endpoint(text) or (
             "if the node has --zmq-key-file, pass --curve-key and --curve-server-key; "

@@ -98,7 +98,7 @@ cdef int count_handled(uint8_t kind, Code code) except -1:
 
 
 cdef inline Code native_code(Code code) noexcept:
-    """Clients of 0.7 would not know that they may retry after REMOVED."""
+    """Native clients retry after STOPPED, but not after REMOVED."""
     return CODE_STOPPED if code == CODE_REMOVED else code
 
 

@@ -191,7 +191,7 @@ def test_a_silent_cluster_gets_no_advice_to_start_a_new_node() -> None:
         (f"{phrases.HTTP_STATUS} 502", "a proxy"),
         (phrases.DNS_TIMEOUT, "host name"),
         (phrases.PLAIN_HANDSHAKE_FAILED, "--curve-key"),
-        (phrases.NO_PROOF, "upgrade the nodes"),
+        (phrases.NO_PROOF, "intercepts"),
     ],
 )
 def test_each_kind_of_outage_has_its_hint(reason: str, advice: str) -> None:

@@ -8,9 +8,9 @@ forwarded, and a promoted learner has refused the first requests. So the leader 
     leader --CHANGE_NOTICE--> the member's consensus --> each of its gateways, which prepares
     leader <-CHANGE_PREPARED- the member's consensus <-- (server/gateway/change_preparation)
 
-The leader waits only briefly, because the member may be dead, or run kvnode 0.7, which ignores the
-notice. A member with a hung process confirms at once, because it could never finish preparing. The
-preparation ends by itself, because the change may still fail.
+The leader waits only briefly, because the member may be dead. A member with a hung process confirms
+at once, because it could never finish preparing. The preparation ends by itself, because the change
+may still fail.
 
 Invariant: only the success of requests depends on a notice, and never the safety of a change.
 """

@@ -210,7 +210,7 @@ def test_a_running_member_gets_a_notice_before_its_removal(then: str) -> None:
     if then == "confirms":
         kind = PeerFrame.CHANGE_PREPARED
         leader.links.handlers[kind](ReceivedFrame(THREE, kind, notice, b""))
-    elif then == "ignores it":  # as 0.7 does
+    elif then == "ignores it":
         leader.loop.now += 0.31
     else:
         leader.links.seen_within.return_value = False

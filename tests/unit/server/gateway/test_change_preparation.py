@@ -77,7 +77,7 @@ def test_a_write_that_was_sent_is_never_said_to_be_refused(
     assert sent.ended == STATUS[Code.STOPPED]
 
 
-def test_a_native_client_gets_a_code_that_0_7_knows(gateway: Gateway, applier: Applier) -> None:
+def test_a_native_client_gets_a_code_that_it_retries(gateway: Gateway, applier: Applier) -> None:
     client = NativeClient(gateway)
     gateway.on_removed = Mock()
     tell(gateway, Frame.REMOVED)
