@@ -66,6 +66,7 @@ def test_nginx_follows_imports_and_survives_mistakes(server: Target, tmp_path: P
             publish("d e f", port=str(port))
             with in_background(server.urls, watch) as render:
                 wait_until(lambda: page() == "d e f", "the import is served")
+                running.wait_line("exited with code 0")  # until then, the old worker may answer
                 good = file.read_bytes()
                 publish("g h i", port="99999")
                 render.wait_line("invalid port")
