@@ -11,7 +11,7 @@ from kvnode._core.bytes.crc32c import crc32c
 from tests.ext.codec_probe import crc32c_without_hardware
 from tests.oracle import wal_records as oracle
 
-GROUP_BYTES = 3 * 168  # the three stripes of crc32c.h
+GROUP_BYTES = 3 * 168  # three long stripes of crc32c.h
 DATA = random.Random(1).randbytes(3 * GROUP_BYTES + 30)
 
 
