@@ -86,6 +86,19 @@ cdef inline int64_t unread_bytes(const Account *account, Output output) noexcept
     return account.out_bytes - excess
 
 
+cdef int count_source(dict connections, AccountHolder holder, int sign) except -1:
+    """Adds (1) or removes (-1) a holder's connection, if it has one, among those of its source."""
+    if holder.fixed == 0:
+        return 0
+    if sign > 0:
+        connections.setdefault(holder.source, OrderedDict())[holder] = None
+    elif len(connections[holder.source]) > 1:
+        del connections[holder.source][holder]
+    else:
+        del connections[holder.source]
+    return 0
+
+
 cdef class MemoryAccounts:
     """The accounts of a gateway. `budget` is its GatewayBudget (config/memory_plan)."""
 
@@ -152,13 +165,7 @@ cdef class MemoryAccounts:
         self.fixed_bytes += sign * holder.fixed
         metrics.CONNECTIONS_BYTES.set(self.fixed_bytes)  # other gateways compare theirs with it
         self.pools = self.budget.pools(self.fixed_bytes)
-        if sign > 0:
-            self.connections.setdefault(holder.source, OrderedDict())[holder] = None
-        elif len(self.connections[holder.source]) > 1:
-            del self.connections[holder.source][holder]
-        else:
-            del self.connections[holder.source]
-        return 0
+        return count_source(self.connections, holder, sign)
 
     cdef void unref(self, Account *account) noexcept nogil:
         account.refs -= 1
@@ -640,9 +647,9 @@ cdef class AccountHolder:
             self.account.author.assign(p, p + len(author))
             p = grantor
             self.account.grantor.assign(p, p + len(grantor))
-            self.accounts.count_connection(self, -1)
+            count_source(self.accounts.connections, self, -1)
             self.source = source_of(host_of(peer))
-            self.accounts.count_connection(self, 1)
+            count_source(self.accounts.connections, self, 1)
 
     def count_as_client(self, peer, *, bint is_connection) -> None:
         """Counts its load under this address, and under the certificate of its author."""
