@@ -18,17 +18,21 @@ CAUSES = {
     r"snapshot restore": "two starts of Python, and a WAL segment that is filled with zeros",
     r"^Command": "the start of Python, and a Python object for each key",
     r"^Client": "a Python object for each key, or asyncio's work for each call",
-    r"^HTTP": "HTTP/1.1 and the page run in Python",
+    r"^HTTP": "HTTP/1.1 and the page run in Python, and a probe reads the member's status",
     r"lock|campaign|proclaim|leader of": "the service runs in Python, and makes local calls",
-    r"keep-alive|TTL|of leases|transfer to": "the gateway asks the consensus process",
-    r": hash, ": "Hash reads each record",
+    r"keep-alive|TTL|of leases": (
+        "the gateway asks the consensus process; in a cluster, a quorum also confirms the leader"
+    ),
+    r"new watch": "accepting a connection runs in Python, and OpenSSL's handshake is slower",
+    r"large put": "three processes copy the value, and new pages of the memtable cause faults",
+    r": hash, ": "Hash also verifies each record's checksum",
     r"defragmentation": "a new process copies the database, while clients are served",
     r"(put|txn|swap|delete|revoke|purge|a watch|compaction|learner|a role|a user| on| off), 1 ": (
         "a single write passes through three processes"
     ),
-    r"status|alarms|members|downgrade": "the handler runs in Python",
+    r"status|alarms|members|downgrade|transfer to": "the handler runs in Python",
     r"^(JSON|WebSocket)": "HTTP/1.1 and the conversion of JSON",
-    r"^ZeroMQ": "each message also passes through libzmq's thread",
+    r"^ZeroMQ": "each message also passes through a Unix socket and libzmq's thread",
     r"": "other causes",
 }
 """Why a row is behind. The first pattern that matches its name counts."""
