@@ -14,7 +14,7 @@ Both sides are sorted by key, so they are compared page by page, and neither mus
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import cache, partial
@@ -59,6 +59,9 @@ class Target:
     list_items: ListItems = field(default_factory=ListItems)
     spared: frozenset[bytes] = frozenset()
     """Keys that the source lacks only because they have a lease there."""
+    has_ended: Callable[[int], bool] = lambda lease: False
+    """For a revert: whether a lease has ended. Each comparison must get the same answer, or a
+    retry could delete a key that the plan restores."""
 
     @property
     def deletes(self) -> bool:

@@ -18,6 +18,7 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cache
 
 from kvnode.base.errors import reason_of
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
@@ -204,7 +205,8 @@ def plan_rollback(
     rollback = Plan(client, past, target, revision=0, progress=progress, comparison_type=Rollback)
     if rollback.is_empty:  # this replaces the warning about the empty source
         hint = prefix_hint(client, rollback.prefix)
-        rollback.warnings[: len(past.warnings)] = [
+        skipped_keys = rollback.warnings[len(past.warnings) :]
+        rollback.warnings = skipped_keys or [
             f"there is no key under {printable(rollback.prefix)} to roll back"
             + (f", but {hint}" if hint else "; a rollback works on a folder, and not on one key")
         ]
@@ -265,6 +267,7 @@ def plan_revert(
             "the digest differs, so this undo was made for another cluster or another change; "
             "check --endpoints and the context. `kvnode history` shows what happened here"
         )
+    target = replace(target, has_ended=cache(lambda lease: client.time_to_live(lease).ttl < 0))
     return Plan(client, steps, target, revision=0, progress=progress, comparison_type=Reversal)
 
 

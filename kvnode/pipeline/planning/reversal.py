@@ -12,7 +12,6 @@ because the key is B again.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from functools import cache
 from itertools import chain, groupby
 from typing import Any
 
@@ -181,6 +180,14 @@ def _state(stored: KeyValue | None) -> _State:
     return None if stored is None else (stored.value, stored.lease, stored.metadata)
 
 
+def _lease_change(wanted: _State, lease: int) -> str:
+    if lease:
+        return "gets its old lease back, so it is deleted when that ends"
+    if wanted:
+        return "loses its lease, so it becomes permanent"
+    return "has a lease, so a running program may need it, but it is deleted"
+
+
 class Reversal(Comparison):
     """Compares the records of `read_steps` with the store. Errors: ConflictError."""
 
@@ -193,7 +200,6 @@ class Reversal(Comparison):
         reader: StoreReader[Client],
         progress: Progress,
     ) -> None:
-        self._has_ended = cache(lambda lease: reader.client.time_to_live(lease).ttl < 0)
         self._conflicts = Conflicts()
         super().__init__(records, target, reader, progress)
         self.unchanged = records.item_count - self.summary.total
@@ -216,13 +222,15 @@ class Reversal(Comparison):
             wanted = step.before
             if wanted is not None:
                 _, old_lease, _ = wanted
-                if old_lease and self._has_ended(old_lease):
+                if old_lease and self._target.has_ended(old_lease):
                     self._warn(key, _LEASE_ENDED)
                     wanted = None
             if _state(stored) == wanted:
                 continue
             if _state(stored) == step.after and not step.disturbed:
                 value, lease, metadata = wanted or (None, 0, b"")
+                if lease != (stored.lease if stored else 0):
+                    self._warn(key, _lease_change(wanted, lease))
                 changes.append(
                     replacement(stored, value, lease, metadata)
                     if stored

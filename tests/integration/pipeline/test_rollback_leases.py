@@ -1,4 +1,4 @@
-"""A comparison of two revisions leaves out a key that has a lease in only one of them."""
+"""How rollbacks, reverts and comparisons of two revisions treat keys with a lease."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode import Client, pipeline
+from kvnode import Client, RequestError, pipeline, put
 from tests.support.servers.node import Node
 from tests.support.waiting import SECONDS_MAX
 
@@ -73,3 +73,36 @@ def test_a_revert_of_one_key_leaves_its_neighbours(node: Node) -> None:
         ]
         with pytest.raises(pipeline.OptionError, match="not both"):
             pipeline.plan_revert(client, revision, key="/one/k", prefix="/one/")
+
+
+def test_a_folder_with_only_a_leased_key_is_not_called_empty(node: Node) -> None:
+    with Client(node.endpoint, SECONDS_MAX) as client:
+        before = client.put("/only/lock", ttl=600).header.revision - 1
+        plan = pipeline.plan_rollback(client, prefix="/only/", to=before)
+        assert plan.warnings == ["/only/lock: has a lease, so it is not deleted"]
+
+
+def test_a_revert_names_each_change_of_a_lease(node: Node) -> None:
+    with Client(node.endpoint, SECONDS_MAX) as client:
+        one, other = client.grant(600).id, client.grant(600).id
+        before = {"/l/gains": one, "/l/loses": 0, "/l/moves": one, "/l/same": one}
+        after = {"/l/gains": 0, "/l/lock": one, "/l/loses": one, "/l/moves": other, "/l/same": one}
+        for value, leases in ("old", before), ("new", after):
+            written = client.txn(then=[put(key, value, lease=id) for key, id in leases.items()])
+        assert pipeline.plan_revert(client, written.revision).warnings == [
+            "/l/gains, /l/moves: gets its old lease back, so it is deleted when that ends",
+            "/l/lock: has a lease, so a running program may need it, but it is deleted",
+            "/l/loses: loses its lease, so it becomes permanent",
+        ]
+
+
+def test_a_planned_revert_does_not_turn_into_a_delete(node: Node) -> None:
+    with Client(node.endpoint, SECONDS_MAX) as client:
+        lease = client.grant(600).id
+        client.put("/turn/k", "leased", lease=lease)
+        plan = pipeline.plan_revert(client, client.put("/turn/k", "precious").revision)
+        client.revoke(lease)
+        client.put("/turn/k", "precious")  # so the plan has to compare again
+        with pytest.raises(RequestError, match="lease not found"):
+            plan.apply()
+        assert client.get("/turn/k").value == b"precious"
