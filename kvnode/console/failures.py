@@ -36,6 +36,11 @@ def explain_failure(error: Exception, route: str, writes: bool, access: Access) 
     if code == Code.COMPACTED or isinstance(error, CompactedReadError):
         text = "That part of the history has been compacted. Choose a later revision."
         return text, HTTPStatus.BAD_REQUEST
+    if code == Code.NO_SPACE:
+        return (
+            "The store is full, so nothing was written. Make room, and try again. If you compact "
+            "for that, changes up to that revision can't be undone."
+        ), HTTPStatus.BAD_REQUEST
     if isinstance(error, NoQuorumError):
         return reason, NO_QUORUM
     if isinstance(error, UncertainError) and writes:

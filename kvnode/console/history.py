@@ -7,21 +7,26 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
+from hashlib import sha256
 from heapq import nsmallest
 from tempfile import TemporaryFile
 from typing import BinaryIO, Literal
 
+import msgspec
+
 from kvnode import pipeline
-from kvnode.base.errors import CallerError
+from kvnode.base.codes import Code
+from kvnode.base.errors import CallerError, RequestError
 from kvnode.base.limits import CONSOLE_PAGE_ENTRIES, TXN_OPS_DEFAULT
 from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.key_names import Key, name_of
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
-from kvnode.client.reads.readable_keys import KeySpan
+from kvnode.client.reads.readable_keys import EVERYTHING, KeySpan
 from kvnode.console.access import Access, Json, maybe_unchanged
 from kvnode.console.keys import describe_stamp
+from kvnode.console.leases import unless_denied
 from kvnode.pipeline.errors import CompactedReadError, TooLargeError
 from kvnode.pipeline.reports.disk_usage import Size
 from kvnode.pipeline.store_reader import StoreReader
@@ -95,15 +100,15 @@ class HistoryRoutes:
         return self._preview(plan, limit)
 
     def rollback(
-        self, path: Key, to: int, previewed_at: int, message: str = "", may_split: bool = False
+        self, path: Key, to: int, previewed: str, message: str = "", may_split: bool = False
     ) -> Json:
-        """Makes exactly the changes of a preview. Otherwise `done` is False.
+        """Makes exactly the changes whose `digest` was `previewed`. Otherwise `done` is False.
 
         If they don't fit into one revision, `may_split` allows several. Without it, the response
         says `too_large`.
         """
         plan = partial(pipeline.plan_rollback, self._client, prefix=path, to=to)
-        return _apply(plan, previewed_at, message, may_split)
+        return _apply(plan, previewed, message, may_split)
 
     def revert_preview(
         self,
@@ -123,14 +128,24 @@ class HistoryRoutes:
         self,
         path: Key,
         revision: int,
-        previewed_at: int,
+        previewed: str,
         folder: bool = True,
         message: str = "",
         may_split: bool = False,
     ) -> Json:
         """Like `rollback`, but it undoes only what one revision did to the folder or the key."""
         plan = partial(self._plan_revert, path, folder, revision, no_progress)
-        return _apply(plan, previewed_at, message, may_split)
+        return _apply(plan, previewed, message, may_split)
+
+    def delete_preview(self, path: Key, progress: Progress) -> Json:
+        """Counts a folder's keys. `unrestorable` is one that the user could not bring back."""
+        counted = self._client.range(path, prefix=True, count_only=True)
+        key = self._maybe_unrestorable(path, counted.revision, progress)
+        return {
+            "count": counted.count,
+            "revision": counted.revision,
+            "unrestorable": key and name_of(key),
+        }
 
     def usage(self, path: Key, progress: Progress) -> Json:
         """Returns what fills a folder: its subfolders, and its largest and busiest keys."""
@@ -178,6 +193,25 @@ class HistoryRoutes:
             return False
         return True
 
+    def _maybe_unrestorable(self, path: Key, revision: int, progress: Progress) -> bytes | None:
+        """To give a key its lease back, the user must be allowed to write all keys of the lease."""
+        if self._access.writable(EVERYTHING) == "all":
+            return None
+        may_attach = cache(self._may_attach)
+        # With values, or etcd 3.7 would leave out the leases.
+        for page in StoreReader(self._client, revision).pages(*prefix_range(path)):
+            for stored in page:
+                if stored.lease and not may_attach(stored.lease):
+                    return stored.key
+            progress("reading", 0, None)
+        return None
+
+    def _may_attach(self, lease: int) -> bool:
+        found = unless_denied(partial(self._client.time_to_live, lease, keys=True))
+        return found is not None and all(
+            self._access.writable(KeySpan.of_key(key)) == "all" for key in found.keys
+        )
+
     def _plan_revert(
         self, path: Key, folder: bool, revision: int, progress: Progress
     ) -> pipeline.Plan:
@@ -197,6 +231,7 @@ class HistoryRoutes:
         deleted_first = nsmallest(limit, keys, key=lambda item: item[0] != "deleted")
         return {
             "revision": plan.revision,
+            "digest": _digest(plan),
             "warnings": plan.warnings,
             "too_large": too_large,
             **_summary(replace(plan.summary, first_keys=deleted_first)),
@@ -210,11 +245,22 @@ def _prefix_or_key(path: Key, folder: bool) -> tuple[bytes, bytes]:
     return (path, b"") if folder else (b"", path)
 
 
+def _digest(plan: pipeline.Plan) -> str:
+    """Identifies the changes. A revision can't: a lease may end without making a new one."""
+    digest = sha256()
+    for change in plan.changes():
+        digest.update(msgspec.msgpack.encode(change))
+    return digest.hexdigest()
+
+
 def _apply(
-    plan: Callable[[], pipeline.Plan], previewed_at: int, message: str, may_split: bool
+    make_plan: Callable[[], pipeline.Plan], previewed: str, message: str, may_split: bool
 ) -> Json:
     try:
-        apply = partial(plan().apply, **_ANY_DELETIONS, if_revision=previewed_at, message=message)
+        plan = make_plan()
+        if _digest(plan) != previewed:
+            return {"done": False}
+        apply = partial(plan.apply, **_ANY_DELETIONS, if_revision=plan.revision, message=message)
         try:
             result = apply()
         except TooLargeError:
@@ -222,6 +268,10 @@ def _apply(
                 return {"done": False, "too_large": True}
             result = apply(atomic=False)
     except pipeline.ConflictError:
+        return {"done": False}
+    except RequestError as error:
+        if error.code != Code.LEASE_NOT_FOUND:
+            raise
         return {"done": False}
     # Without a change, someone else has made the same undo meanwhile.
     return {"done": result.total > 0, "message_lost": result.message_lost}

@@ -112,7 +112,7 @@ class _LeaseReader:
 
     def ids(self) -> list[int]:
         """Returns sorted IDs, because the store's order changes with every renewal."""
-        listed = _unless_denied(self._client.leases)
+        listed = unless_denied(self._client.leases)
         if listed is None:
             return sorted(self._readable_keys)
         return sorted(lease.id for lease in listed.leases)
@@ -120,7 +120,7 @@ class _LeaseReader:
     def read(self, ids: list[int]) -> Iterator[_Lease]:
         """Leaves out the leases that have ended."""
         for id in ids:
-            lease = _unless_denied(partial(self._client.time_to_live, id, keys=True))
+            lease = unless_denied(partial(self._client.time_to_live, id, keys=True))
             is_denied = lease is None
             if lease is None:
                 lease = self._client.time_to_live(id)
@@ -154,7 +154,8 @@ class _LeaseReader:
         return keys_by_lease
 
 
-def _unless_denied(request: Callable[[], T]) -> T | None:
+def unless_denied(request: Callable[[], T]) -> T | None:
+    """Returns None if the user lacks the permission."""
     try:
         return request()
     except RequestError as error:

@@ -120,6 +120,7 @@ class Console:
             history.diff,
             history.rollback_preview,
             history.revert_preview,
+            history.delete_preview,
             history.export,
             history.usage,
             leases.leases,

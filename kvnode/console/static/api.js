@@ -103,10 +103,8 @@ export function useData(name, query = {}, { live = true, backOff = true } = {}) 
           if (stop.signal.aborted) return;
           since = response.stale ? undefined : response.revision;
           if (backOff) backOffMs = Math.min(3 * (performance.now() - started), POLL_MS_MAX);
-          if (!response.unchanged) {
-            data = response;
-            setState({ id, data });
-          }
+          data = response.unchanged ? { ...data, revision: response.revision } : response;
+          setState({ id, data });
         } catch (error) {
           if (stop.signal.aborted) return;
           since = undefined;

@@ -8,7 +8,7 @@ import { ancestors, go, link, parentOf } from "./routes.js";
 import { isFolder, linkTo, nameIn } from "./tree.js";
 import { isBinary, maybeKind, maybeText } from "./values.js";
 
-export function Folder({ path = "", start }) {
+export function Folder({ path = "", start, status }) {
   const folder = useData("folder", { path, start, values: true });
   const [Open, setOpen] = useState(null);
   const { count, incomplete, writable = "none" } = folder.data ?? {};
@@ -41,7 +41,7 @@ export function Folder({ path = "", start }) {
             <${Button} href=${link("folder", { path, start: data.next })}>Next page<//>`}
         </div>`;
     }}<//>
-    ${Open && html`<${Open} path=${path} onClose=${() => setOpen(null)} />`}`;
+    ${Open && html`<${Open} ...${{ path, status }} onClose=${() => setOpen(null)} />`}`;
 }
 
 export function EntryTable({ folder, entries, values = true }) {
@@ -91,11 +91,22 @@ export function Export({ path, revision, onClose }) {
     <//>`;
 }
 
-function Delete({ path, onClose }) {
+// Returns why a revert may be refused, if there is a reason.
+function undoObstacle(unrestorable, alarms = []) {
+  if (unrestorable) {
+    return `${unrestorable} shares its lease with a key that ${session.user} may not change. `
+      + "While that lease lasts, a revert needs write permission for all of its keys.";
+  }
+  return alarms.length > 0 && "During an alarm, the store may refuse a revert. "
+    + "After a compaction, which frees the space, the keys are gone for good.";
+}
+
+function Delete({ path, status, onClose }) {
   const [attempt, setAttempt] = useState(0);
   const message = useRef("");
-  const folder = useData("folder", { path, attempt }, { live: false });
-  const { count, revision } = folder.data ?? {};
+  const folder = useData("delete_preview", { path, attempt }, { live: false });
+  const { count, revision, unrestorable } = folder.data ?? {};
+  const obstacle = undoObstacle(unrestorable, status.data?.alarms);
   async function remove(closed) {
     const fields = { path, counted_at: revision, message: message.current };
     const { done } = await write("delete_folder", fields, closed);
@@ -109,7 +120,9 @@ function Delete({ path, onClose }) {
       <${Loaded} from=${folder}>${() => html`
         <p>This deletes <strong>${counted(count, "key")}</strong> in${" "}
           <strong class="name">${path}</strong> and its subfolders.</p>
-        <p class="form-text mb-0">Until the next compaction, you can revert this in History.
-          ${" "}Keys whose lease has ended by then don't come back.</p>`}<//>
+        ${obstacle ? html`
+          <${Alert}><strong>You may not be able to undo this.</strong> ${obstacle}<//>` : html`
+          <p class="form-text mb-0">Until the next compaction, you can revert this in History.
+            ${" "}Keys whose lease has ended by then don't come back.</p>`}`}<//>
     <//>`;
 }

@@ -31,7 +31,7 @@ export function History({ kind, path = "", from, to }) {
     event.preventDefault();
     go(view, { path, ...Object.fromEntries(new FormData(event.target)) });
   }
-  function content({ revisions, more, compacted, partial, writable }) {
+  function content({ revision: now, revisions, more, compacted, partial, writable }) {
     if (partial) {
       return html`<${Empty} icon="Lock" title="No history for this folder">
         ${session.user} may not read all of it. Open one of its subfolders or keys.<//>`;
@@ -46,13 +46,22 @@ export function History({ kind, path = "", from, to }) {
         ${note || "Nothing has been written here."}<//>`;
     }
     const older = Math.max(from ?? newer - 1, compacted, 1);
-    const mayUndo = writable === "all";
+    const isReadable = (revision) => revision >= Math.max(compacted, 1) && revision <= now;
+    const missing = [to, from].find((revision) => revision && !isReadable(revision));
+    const mayUndo = !missing && writable === "all";
     // A rollback to the newest revision would change nothing. There the button undoes the diff.
     const target = newer >= revisions[0]?.revision ? older : newer;
     // The list already knows the changes of a single revision. A comparison reads the whole folder.
-    const known = older === newer - 1 && revisions.find((entry) => entry.revision === newer);
+    const known = !missing && older === newer - 1
+      && revisions.find((entry) => entry.revision === newer);
     const open = (Open, revision) => () => setDialog({ Open, revision });
     function difference() {
+      if (missing) {
+        const title = missing > 0 && missing < compacted
+          ? `Revision ${missing} has been compacted` : `There is no revision ${missing}`;
+        return html`<${Empty} icon="Undo2" title=${title}>
+          Choose one from ${compacted || 1} to ${now}.<//>`;
+      }
       if (older === compacted && newer === compacted) {
         return html`<${Empty} icon="Undo2" title="The previous values have been compacted">
           So this change can't be shown or reverted.<//>`;
@@ -64,18 +73,18 @@ export function History({ kind, path = "", from, to }) {
     return html`
       <div class="history">
         <div>
-          <${RevisionList} ...${{ revisions, more, view, path, isKey }} selected=${newer}
-                           onMore=${() => setLimit(limit + PAGE)} />
+          <${RevisionList} ...${{ revisions, more, view, path, isKey }}
+                           selected=${!missing && newer} onMore=${() => setLimit(limit + PAGE)} />
           <p class="form-text">${note}</p>
         </div>
         <div>
           <div class="toolbar">
             <form class="toolbar m-0 me-auto" onSubmit=${compare} key=${`${from} ${to}`}>
-              <${RevisionField} label="From" name="from" defaultValue=${older} />
-              <${RevisionField} label="to" name="to" defaultValue=${newer} />
+              <${RevisionField} label="From" name="from" defaultValue=${from ?? older} />
+              <${RevisionField} label="to" name="to" defaultValue=${to ?? newer} />
               <${Button} type="submit">Compare<//>
             </form>
-            ${!isKey && html`
+            ${!isKey && !missing && html`
               <${Button} icon="Download" onClick=${open(Export, newer)}>Export ${newer}<//>`}
             ${path && mayUndo && html`
               <${Button} kind="outline-danger"
@@ -180,10 +189,10 @@ function Change({ folder, path, action, opened, ...rest }) {
 function RestoreKey({ path, revision, ...rest }) {
   const versions = useVersions(path, CURRENT_REVISION, revision);
   const [now, then] = versions.data || [];
-  if (then?.lease) {
+  if ((then ?? now)?.lease) {
     return html`<${Dialog} title="This key can't be rolled back" ...${rest}>
-      It had a lease at revision ${revision}, so a rollback leaves it as it is.${" "}
-      Without that lease it would stay for ever, and might block a lock.<//>`;
+      ${then ? `It had a lease at revision ${revision}` : "It has a lease"}, so a rollback${" "}
+      leaves it as it is. Such a key belongs to a running program, for example as its lock.<//>`;
   }
   const metadata = then && then.metadata !== (now?.metadata ?? "") ? then.metadata : undefined;
   return versions.data
@@ -211,7 +220,7 @@ function Undo({ request, query, restored, action, title, path, onDone, onClose }
   const maySplit = Boolean(preview.data?.too_large || refusal?.too_large);
   async function apply(closed) {
     const result = await write(request, {
-      ...fields, previewed_at: preview.data.revision, message: message.current, may_split: maySplit,
+      ...fields, previewed: preview.data.digest, message: message.current, may_split: maySplit,
     }, closed);
     if (result.done) onDone();
     else setState({ attempt: attempt + 1, refusal: result });
@@ -222,7 +231,7 @@ function Undo({ request, query, restored, action, title, path, onDone, onClose }
                action=${preview.data?.keys?.length > 0 && label}>
       ${refusal && html`<${Alert}>${refusal.too_large
         ? "The store has refused so large a revision, so nothing was written."
-        : "Keys have changed, so nothing was written. This preview is new."}<//>`}
+        : "Keys or leases have changed, so nothing was written. This preview is new."}<//>`}
       <${Loaded} from=${preview}>${({ conflicts, ...summary }) => (conflicts ? html`
         <${Alert}>These keys have changed since. Edit them instead, or roll back to an${" "}
           earlier revision, which undoes the later changes too.

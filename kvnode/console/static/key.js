@@ -71,7 +71,7 @@ export const NewKey = ({ path = "" }) => html`
   <${Form} path=${path} stored=${null} />`;
 
 function toEditor(value, format) {
-  const text = toText(value, format);
+  const text = toText(value, format, { editable: true });
   if (text === null) throw new Error("This value is not UTF-8, so it can be edited only as hex.");
   return { format, text };
 }
@@ -115,7 +115,7 @@ function Form({ path: firstPath, stored }) {
     withValue(async (value) => {
       const expected = formatToCheck(path, format, stored?.value, value);
       const checked = await post("check", { path, value, format: expected });
-      const current = stored ?? (await read("key", { path })).key;
+      const { key: current } = await read("key", { path });
       setReview({ ...checked, value, expected, current });
     });
   }
@@ -149,8 +149,8 @@ function Form({ path: firstPath, stored }) {
       </div>
     </form>
     ${review && html`
-      <${Review} path=${review.path} stored=${review.current} value=${review.value} isNew=${!stored}
-                 onDone=${done} onClose=${() => setReview(null)}>
+      <${Review} path=${review.path} stored=${review.current} opened=${stored} value=${review.value}
+                 isNew=${!stored} onDone=${done} onClose=${() => setReview(null)}>
         ${review.problems.length > 0 && html`
           <${Alert}><strong>The new value is not valid ${FORMATS[review.expected]}.</strong>
             ${review.problems.map((problem) => html`<div>${problem}</div>`)}<//>`}
@@ -168,7 +168,8 @@ function reviewTexts({ isSame, exists, conflict, deletes }) {
 }
 
 // A write keeps the lease that the key has now. That need not be the one that the user saw.
-function leaseWarning(earlier, now) {
+function leaseWarning(earlier, now, deletes) {
+  if (deletes) return now && `The key has the lease ${now}, so a running program may need it.`;
   if (now) return `The key keeps its lease ${now}, and is deleted when that ends.`;
   return earlier && `The key's lease ${earlier} has ended, or was removed. `
     + "Saving makes the key permanent.";
@@ -176,16 +177,20 @@ function leaseWarning(earlier, now) {
 
 // Shows a write as a diff, and makes it only if the key is still as the diff shows it.
 // `stored` is null if the key does not exist. `value` is null to delete it. `isNew` says that the
-// user means to create the key. Without `metadata`, the key keeps its own.
-export function Review(
-  { path, stored: firstStored, value, metadata, isNew, onDone, onClose, children },
-) {
-  const [{ stored, conflict }, setState] = useState({ stored: firstStored });
+// user means to create the key. Without `metadata`, the key keeps its own. `opened` is the key as
+// it was when editing began.
+export function Review({
+  path, stored: firstStored, opened = firstStored, value, metadata, isNew, onDone, onClose,
+  children,
+}) {
+  const [{ stored, conflict }, setState] = useState(
+    { stored: firstStored, conflict: firstStored?.modified !== opened?.modified });
   const before = stored?.value ?? null;
   const deletes = value === null;
   const isSame = before === value && metadata === undefined;
   const exists = isNew && stored;
-  const lease = !deletes && !isSame && leaseWarning(firstStored?.lease, stored?.lease);
+  const earlierLease = firstStored?.lease ?? opened?.lease;
+  const lease = !isSame && leaseWarning(earlierLease, stored?.lease, deletes);
   const message = useRef("");
   async function save(closed) {
     const fields = { path, value, metadata, seen: stored?.modified ?? 0, message: message.current };
@@ -206,7 +211,8 @@ export function Review(
           ${conflict && message.current && " Your message was not stored."}${stamp}<//>`}
       ${!isSame && (conflict || exists) && html`
         <${Alert}>Nothing was written. Compare the store's version with yours.${stamp}<//>`}
-      ${lease && html`<${Alert} kind=${stored?.lease ? "info" : "warning"}>${lease}<//>`}
+      ${lease && html`
+        <${Alert} kind=${stored?.lease && !deletes ? "info" : "warning"}>${lease}<//>`}
       ${children}
       <p class="name fw-semibold">${path}</p>
       <${Diff} path=${path} before=${before} after=${value}

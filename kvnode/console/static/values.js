@@ -70,7 +70,8 @@ export function toReadable(value, format) {
   return format === "json" ? indented(maybeText(value)) : toText(value, format);
 }
 
-export function toText(value, format) {
+// Hex has a column of letters, unless it is `editable`. Only then can it be converted back.
+export function toText(value, format, { editable = false } = {}) {
   if (format !== "hex") return maybeText(value);
   const bytes = bytesOf(value);
   const lines = [];
@@ -82,17 +83,17 @@ export function toText(value, format) {
       hex += digits[byte];
       letters += byte > 31 && byte < 127 ? String.fromCharCode(byte) : ".";
     }
-    lines.push(`${hex.padEnd(3 * HEX_LINE_BYTES)}| ${letters}`);
+    lines.push(editable ? hex : `${hex.padEnd(3 * HEX_LINE_BYTES)}| ${letters}`);
   }
   return lines.join("\n");
 }
 
-// Errors: the text is not valid hex. Whatever follows a | on its line is ignored.
+// Errors: the text is not valid hex.
 export function fromText(text, format) {
   if (format !== "hex") return valueOf(new TextEncoder().encode(text));
-  const digits = text.replace(/\|.*|\s/g, "");
-  if (digits.length % 2 || /[^\da-f]/i.test(digits)) {
+  const pairs = text.match(/\S\S?/g) ?? [];
+  if (!pairs.every((pair) => /[\da-f]{2}/i.test(pair))) {
     throw new Error("Hex needs two digits from 0-9 and a-f for each byte.");
   }
-  return valueOf(Uint8Array.from(digits.match(/../g) ?? [], (pair) => parseInt(pair, 16)));
+  return valueOf(Uint8Array.from(pairs, (pair) => parseInt(pair, 16)));
 }

@@ -191,12 +191,13 @@ def test_history_diff_rollback_and_export(console: Console, store: Client) -> No
     preview = console.get("rollback_preview", path="h/", to=first)
     assert preview.items() >= {"added": 1, "changed": 1, "deleted": 1, "revision": last}.items()
     theirs = store.put("h/a", "3").revision
-    assert not console.post("rollback", path="h/", to=first, previewed_at=last)["done"]
-    assert console.post("rollback", path="h/", to=first, previewed_at=theirs)["done"]
+    assert not console.post("rollback", path="h/", to=first, previewed=preview["digest"])["done"]
+    digest = console.get("rollback_preview", path="h/", to=first)["digest"]
+    assert console.post("rollback", path="h/", to=first, previewed=digest)["done"]
     after = store.range("h/", prefix=True)
     assert {kv.key: kv.value for kv in after.kvs} == {b"h/a": b"1", b"h/b": b"1"}
     assert after.revision == theirs + 1
-    assert not console.post("rollback", path="h/", to=first, previewed_at=theirs)["done"]
+    assert not console.post("rollback", path="h/", to=first, previewed=digest)["done"]
 
     store.compact(theirs)
     assert console.get("revisions", path="h/", folder=True)["compacted"] == theirs
@@ -204,8 +205,8 @@ def test_history_diff_rollback_and_export(console: Console, store: Client) -> No
 
 
 def test_a_revert_undoes_one_revision(console: Console, store: Client) -> None:
-    def revert(previewed_at: int) -> bool:
-        return console.post("revert", path="r/", revision=bad, previewed_at=previewed_at)["done"]
+    def revert(preview: dict) -> bool:
+        return console.post("revert", path="r/", revision=bad, previewed=preview["digest"])["done"]
 
     put_all(store, [b"r/changed", b"r/deleted"])
     bad = store.txn(
@@ -215,11 +216,13 @@ def test_a_revert_undoes_one_revision(console: Console, store: Client) -> None:
     preview = console.get("revert_preview", path="r/", revision=bad)
     assert preview.items() >= {"added": 1, "changed": 1, "deleted": 1, "revision": later}.items()
     theirs = store.put("r/changed", "theirs").revision
-    assert not revert(later)
+    assert not revert(preview)
     assert console.get("revert_preview", path="r/", revision=bad) == {
         "conflicts": [f"the key r/changed: changed at revision {theirs}"]
     }
-    assert revert(store.put("r/changed", "bad").revision)
+    store.put("r/changed", "bad")
+    assert not revert(preview)
+    assert revert(console.get("revert_preview", path="r/", revision=bad))
     assert {kv.key: kv.value for kv in store.range("", prefix=True).kvs} == {
         b"outside": b"",
         b"r/changed": b"value of r/changed",
@@ -228,16 +231,29 @@ def test_a_revert_undoes_one_revision(console: Console, store: Client) -> None:
     }
 
 
+def test_a_revert_restores_all_previewed_keys_or_none(console: Console, store: Client) -> None:
+    lease = store.grant(600).id
+    store.txn(then=[put("l/leased", lease=lease), put("l/plain")])
+    fields = {"path": "l/", "revision": store.delete("l/", prefix=True).revision}
+    preview = console.get("revert_preview", **fields)
+    assert preview["added"] == 2
+    store.revoke(lease)
+    assert not console.post("revert", **fields, previewed=preview["digest"])["done"]
+    assert not store.range("l/", prefix=True).kvs
+
+
 def test_every_write_carries_its_message(console: Console, store: Client, on_etcd: bool) -> None:
     first = store.put("m/other", "x").revision + 1
     writes: list[tuple[str, dict]] = [
         ("save", {"path": "m/k", "value": "", "seen": 0}),
         ("save", {"path": "m/k", "value": None, "seen": first}),
-        ("revert", {"path": "m/", "revision": first + 1, "previewed_at": first + 1}),
+        ("revert", {"path": "m/", "revision": first + 1}),
         ("delete_folder", {"path": "m/", "counted_at": first + 2}),
-        ("rollback", {"path": "m/", "to": first, "previewed_at": first + 3}),
+        ("rollback", {"path": "m/", "to": first}),
     ]
     for number, (name, fields) in enumerate(writes):
+        if name in ("revert", "rollback"):
+            fields["previewed"] = console.get(f"{name}_preview", **fields)["digest"]
         result = console.post(name, **fields, message=f"Grund {number}")
         assert result["done"] and result.get("message_lost", False) == on_etcd
     revisions = console.get("revisions", path="m/", folder=True, limit=5)["revisions"]

@@ -159,3 +159,39 @@ def test_a_new_key_with_an_existing_name(page: Page, console: Console, store: Cl
     click(dialog, "Replace with mine")
     expect(dialog).to_have_count(0)
     assert store.get("k").value == b"mine"
+
+
+@on_kvnode
+def test_nothing_that_is_typed_as_hex_is_ignored(
+    page: Page, console: Console, store: Client
+) -> None:
+    stored = bytes(range(40))
+    store.put("k", stored)
+    edit(page, console, "k")
+    for key in ("ArrowDown", "Home", "Backspace", "Control+End", "0", "a"):
+        page.keyboard.press(key)
+    save(page)
+    assert store.get("k").value == stored + b"\n"
+    edit(page, console, "k")
+    for text in ("00 | 01", "0 1"):
+        type_value(page, text)
+        click(page, "Review and save")
+        expect(page.get_by_role("alert")).to_contain_text("Hex needs two digits")
+        type_value(page, "00")
+        click(page, "Review and save")
+        click(page.get_by_role("dialog"), "Cancel")
+
+
+def test_the_review_compares_with_the_current_value(
+    page: Page, console: Console, store: Client
+) -> None:
+    dialog = page.get_by_role("dialog")
+    store.put("k", "mine")
+    edit(page, console, "k")
+    store.put("k", "theirs")
+    click(page, "Review and save")
+    expect(dialog.get_by_role("heading")).to_have_text("This key has changed meanwhile")
+    expect(sides(dialog)).to_have_text(["theirs", "mine"])
+    click(dialog, "Replace with mine")
+    expect(dialog).to_have_count(0)
+    assert store.get("k").value == b"mine"

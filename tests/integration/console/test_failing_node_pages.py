@@ -74,7 +74,6 @@ def test_a_cancelled_write(page: Page, console: Console, store: Client, node: No
     assert store.get("k").value == b"sent"
     expect(editor).to_have_text("sent and more")
     click(page, "Review and save")
-    click(page, "Save")
     click(page, "Replace with mine")
     expect(page.get_by_role("link", name="Edit", exact=True)).to_be_visible()
     expect(value(page)).to_have_text("sent and more")

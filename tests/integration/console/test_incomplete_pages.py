@@ -144,6 +144,21 @@ def test_she_is_offered_only_what_she_may_do(page: Page, alice: Console, root: C
     expect(page.get_by_text("alice has no write permission")).to_be_visible()
 
 
+def test_she_is_promised_only_a_revert_that_she_may_make(
+    page: Page, alice: Console, root: Client
+) -> None:
+    dialog = page.get_by_role("dialog")
+    visit(page, alice, path="/own/")
+    for other in ("/own/other", "/locks/readable", "/secret"):
+        lease = root.grant(600).id
+        for key in ("/own/k", other):
+            root.put(key, lease=lease)
+        click(page, "Delete folder")
+        is_hers = other.startswith("/own/")
+        expect(dialog).to_contain_text("you can revert" if is_hers else "/own/k shares its lease")
+        click(dialog, "Cancel")
+
+
 def test_the_console_is_labelled_among_the_clients(
     page: Page, console: Console, root: Client, on_etcd: bool
 ) -> None:

@@ -102,7 +102,7 @@ def test_a_bad_request_gets_a_clear_error(console: Console) -> None:
         console.try_post("save", path="\ud800", value="", seen=0),
         console.try_post("save", path="k", value="not base64", seen=0),
         console.try_post("delete_folder", path="", counted_at=1 << 40),
-        console.try_post("rollback", path="", to=1, previewed_at=1),
+        console.try_post("rollback", path="", to=1, previewed=""),
         console.send("POST", f"/api/save?token={console.token}", "["),
     ]
     assert [reply.status for reply in replies] == [400] * len(replies)
@@ -119,8 +119,8 @@ def test_read_only_is_enforced_by_the_server(url: str, store: Client, console: C
         for reply in (
             read_only.try_post("save", path="a/k", value=None, seen=revision),
             read_only.try_post("delete_folder", path="a/", counted_at=revision),
-            read_only.try_post("rollback", path="a/", to=revision - 1, previewed_at=revision),
-            read_only.try_post("revert", path="a/", revision=revision, previewed_at=revision),
+            read_only.try_post("rollback", path="a/", to=revision - 1, previewed=""),
+            read_only.try_post("revert", path="a/", revision=revision, previewed=""),
         ):
             assert (reply.status, reply.body) == (403, b"This console is read-only.")
     assert store.range("a/k").revision == revision

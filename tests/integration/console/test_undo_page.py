@@ -122,8 +122,71 @@ def test_the_selection_stays_until_a_compaction(
         expect(sides(page)).to_have_text(["3", "4"])
         click(page, "Compare")
         store.compact(last)
+        expect(page.get_by_text(f"Revision {last - 1} has been compacted")).to_be_visible()
+        revisions(page).first.click()
         expect(page.get_by_text("The previous values have been compacted")).to_be_visible()
         expect(page.get_by_role("button", name="Revert")).to_have_count(0)
         screenshot(page, "compacted")
         store.compact(store.put("other").revision)
         expect(page.get_by_text("No changes are left")).to_be_visible()
+
+
+def test_a_lease_ends_after_the_preview(page: Page, console: Console, store: Client) -> None:
+    dialog, lease = page.get_by_role("dialog"), store.grant(600).id
+    store.put("a/k", "leased", lease=lease)
+    visit(page, console, "folder-history", path="a/", to=store.put("a/k", "precious").revision)
+    click(page, "Revert only this change")
+    expect(dialog).to_contain_text("1 changed")
+    store.revoke(lease)
+    click(dialog, "Revert")
+    expect(dialog).to_contain_text(re.compile("This preview is new.*1 deleted", re.DOTALL))
+    assert store.get("a/k").value == b"precious"
+
+
+def test_a_keys_rollback_spares_a_lock(page: Page, console: Console, store: Client) -> None:
+    dialog, before = page.get_by_role("dialog"), store.put("other").revision
+    store.put("lock", ttl=600)
+    visit(page, console, "key-history", path="lock", to=before)
+    click(page, f"Roll back all after {before}")
+    expect(dialog).to_contain_text("a rollback leaves it as it is")
+    expect(dialog.get_by_role("button")).to_have_text(["Cancel"])
+    visit(page, console, "key", path="lock")
+    click(page, "Delete")
+    expect(dialog).to_contain_text("a running program may need it")
+
+
+def test_a_full_store_promises_no_revert(page: Page, console: Console, store: Client) -> None:
+    dialog, member = page.get_by_role("dialog"), store.status().header.member_id
+    store.put("a/k")
+    store.alarms("ACTIVATE", "NOSPACE", member)
+    try:
+        visit(page, console, path="a/")
+        click(page, "Delete folder")
+        expect(dialog).to_contain_text("You may not be able to undo this")
+        expect(dialog).not_to_contain_text("you can revert")
+        click(dialog, "Delete 1 key")
+        expect(dialog).to_have_count(0)
+        visit(page, console, "folder-history", path="a/")
+        click(page, "Revert only this change")
+        click(dialog, "Revert")
+        expect(dialog).to_contain_text("The store is full")
+    finally:
+        store.alarms("DEACTIVATE", "NOSPACE", member)
+
+
+def test_a_revision_that_the_store_lacks(page: Page, console: Console, store: Client) -> None:
+    main, undo = page.get_by_role("main"), page.get_by_role("button", name="Roll back")
+    for view, path in (("folder-history", "s/"), ("key-history", "s/k")):
+        old, kept, last = (store.put("s/k", text).revision for text in "123")
+        store.compact(kept)
+        for fields, text in (
+            ({"to": old}, f"Revision {old} has been compacted"),
+            ({"from": last + 2, "to": last}, f"There is no revision {last + 2}"),
+            ({"from": old, "to": last}, f"Revision {old} has been compacted"),
+            ({"from": kept, "to": last + 1}, f"There is no revision {last + 1}"),
+        ):
+            visit(page, console, view, path=path, **fields)
+            expect(main).to_contain_text(text)
+            expect(undo).to_have_count(0)
+        store.put("other")
+        expect(sides(page)).to_have_text(["2", "3"])
