@@ -496,9 +496,9 @@ def test_every_view(page: Page, console: Console, store: Client) -> None:
     show("cluster", "3 of 3 up")
     show("edit", "db-1.internal", "edit", path="/shop/database.yml")
     page.keyboard.type("timeout: 5s\n")
-    store.put("/shop/database.yml", store.get("/shop/database.yml").value + b"ssl: true\n")
     click(page, "Review and save")
     show("review", "Review the change")
+    store.put("/shop/database.yml", store.get("/shop/database.yml").value + b"ssl: true\n")
     click(page, "Save")
     show("conflict", "Nothing was written")
     for lease in leases:
