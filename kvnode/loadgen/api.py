@@ -56,14 +56,15 @@ class LoadTest:
 
     def json(self) -> bytes:
         """Returns all measurements and the verdict, as `--save` writes them."""
-        conclusions = {
+        derived = {
+            "target_order": list(self.assessment.run.targets),
             "verdict": self.verdict,
             "checks": self.checks,
             "ratios": self.ratios,
             "confidence": self.assessment.confidence,
             "not_compared": [str(unpaired) for unpaired in self.assessment.unpaired],
         }
-        return msgspec.json.encode(msgspec.structs.asdict(self.assessment.run) | conclusions)
+        return msgspec.json.encode(msgspec.structs.asdict(self.assessment.run) | derived)
 
     def markdown(self) -> str:
         """Returns a summary for a pull request's comment, as `-w markdown` prints it."""

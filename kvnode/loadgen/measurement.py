@@ -35,7 +35,7 @@ from kvnode.loadgen.connections import connections
 from kvnode.loadgen.quota import QUOTA_PART, UNLIMITED_BYTES, QuotaShare
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.request_plans import sources
-from kvnode.loadgen.results import CLIENTS_LIMIT, Case, Figures, Measurement
+from kvnode.loadgen.results import CLIENTS_LIMIT, INTERRUPTED, Case, Figures, Measurement
 from kvnode.loadgen.servers import ServerMetrics
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload
@@ -322,4 +322,4 @@ class LoadDriver:
         if any(read.count for read in reads) and not any(read.keys for read in reads):
             yield "No read found a key, so the figures say nothing about reading values."
         if interrupted:
-            yield "The load was interrupted."
+            yield INTERRUPTED

@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Sequence
 from math import isfinite
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 from hdrh.histogram import HdrHistogram
@@ -36,6 +36,7 @@ GENERATOR_LIMIT = "the generator was the limit"
 CLIENTS_LIMIT = "all --clients were busy"
 QUOTA_LIMIT = "the quota was the limit"
 LIMITS = GENERATOR_LIMIT, CLIENTS_LIMIT, QUOTA_LIMIT
+INTERRUPTED = "The load was interrupted."
 
 
 def new_histogram() -> HdrHistogram:
@@ -263,6 +264,8 @@ class Run(Struct, kw_only=True):
     """What stays in the targets, and how to remove it."""
     baselines: dict[str, str] = field(default_factory=dict)
     """In a comparison of saved runs, the first run's counterpart of each later target, or ""."""
+    unfinished: dict[str, str] = field(default_factory=dict)
+    """For each target of a run that ended early, the reason: INTERRUPTED, or an error."""
 
     def __post_init__(self) -> None:
         named = {target for case in self.cases for target in case.measurements}
@@ -305,17 +308,39 @@ class Run(Struct, kw_only=True):
         ]
 
 
-class _Version(Struct):
+class _Header(Struct):
     format: int
+    target_order: list[str] | None = None
+    """The first target is the baseline, but tools reorder the keys of a JSON object."""
 
 
 def read_run(path: Path) -> Run:
     """Reads a saved run. Errors: OSError, CallerError."""
     try:
         document = json.loads(path.read_bytes())
-        require_format(str(path), msgspec.convert(document, _Version).format, FORMAT)
-        return msgspec.convert(document, Run)
+        header = msgspec.convert(document, _Header)
+        require_format(str(path), header.format, FORMAT)
+        run = msgspec.convert(document, Run)
+        order = header.target_order or list(run.targets)
+        if sorted(order) != sorted(run.targets):
+            raise ValueError("`target_order` must name each target once")
+        if not run.capacities and not run.series():
+            raise ValueError("it has no measurement")
     except (ValueError, RecursionError, msgspec.ValidationError) as error:
         raise ConfigError(
             f"{path} was not written by `kvnode bench --save`, or is incomplete: {error}"
         ) from None
+    if not header.target_order and len(order) > 1 and next(iter(document)) != "format":
+        raise ConfigError(
+            f"{path} has lost the order of its targets, because its keys were reordered: add "
+            f'"target_order": {json.dumps(order)} to it, with the baseline first'
+        )
+    by_target: list[dict[str, Any]] = [run.targets, run.capacities, run.baselines, run.unfinished]
+    for mapping in by_target + [case.measurements for case in run.cases]:
+        mapping |= {name: mapping.pop(name) for name in order if name in mapping}
+    # The files of 0.8 record an interruption only in a note.
+    for case in run.cases:
+        for target, measurements in case.measurements.items():
+            if INTERRUPTED in measurements[-1].notes:
+                run.unfinished.setdefault(target, INTERRUPTED)
+    return run

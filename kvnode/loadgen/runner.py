@@ -21,7 +21,7 @@ from kvnode.loadgen.judging.objectives import Objective
 from kvnode.loadgen.judging.verdicts import Verdict, judge_step
 from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.quota import QuotaError
-from kvnode.loadgen.results import QUOTA_LIMIT, Capacity, Case, Run
+from kvnode.loadgen.results import INTERRUPTED, QUOTA_LIMIT, Capacity, Case, Run
 from kvnode.loadgen.workload import Workload, read_workload
 
 SWEEP_PRECISION = 1.1
@@ -64,6 +64,11 @@ def recording(sandboxes: Sequence[PrefixSandbox], run: Run) -> Iterator[None]:
                 stack.enter_context(sandbox)
             run.targets = {sandbox.target.name: sandbox.about for sandbox in sandboxes}
             yield
+            if any(sandbox.observer.stopped for sandbox in sandboxes):
+                run.unfinished = dict.fromkeys(run.targets, INTERRUPTED)
+    except BaseException as error:
+        run.unfinished = dict.fromkeys(run.targets, str(error) or type(error).__name__)
+        raise
     finally:
         for case in run.cases:
             case.workload = sandboxes[0].with_actual_key_sizes(case.workload)

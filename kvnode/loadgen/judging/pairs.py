@@ -54,6 +54,7 @@ def merge_runs(runs: Mapping[str, Run]) -> Run:
         names = {name: f"{label}/{name}" if len(run.targets) > 1 else label for name in run.targets}
         merged.targets |= {names[name]: about for name, about in run.targets.items()}
         merged.capacities |= {names[name]: capacity for name, capacity in run.capacities.items()}
+        merged.unfinished |= {names[name]: why for name, why in run.unfinished.items()}
         if not first_names:
             first_names = names
         elif len(names) == len(first_names) == 1:

@@ -23,6 +23,7 @@ from kvnode.loadgen.judging.objectives import Objective, parse_objectives, perce
 from kvnode.loadgen.judging.pairs import Pair, Unpaired, baselines_of, find_pairs
 from kvnode.loadgen.results import (
     ALL,
+    INTERRUPTED,
     Case,
     Figures,
     Measurement,
@@ -46,7 +47,8 @@ class Verdict(StrEnum):
 
     PASSED: the objectives were met. INCONCLUSIVE: there is too much noise, or too little data.
     REGRESSED: a relative objective was missed, or there were errors that the baseline did not have.
-    FAILED: an absolute objective was missed, a response was wrong, or most requests failed.
+    FAILED: an absolute objective was missed, a response was wrong, most requests failed, or an
+    error ended the run. An interrupted run is at best INCONCLUSIVE.
     """
 
     PASSED = "passed"
@@ -166,6 +168,9 @@ def assess(run: Run) -> Assessment:
         title = run.title(case) if case else ""
         checks.extend(Check(outcome.verdict, title, target, *outcome[1:]) for outcome in outcomes)
 
+    for target, why in run.unfinished.items():
+        verdict = Verdict.INCONCLUSIVE if why == INTERRUPTED else Verdict.FAILED
+        add(None, target, [_Outcome(verdict, "the run did not finish", why.removesuffix("."))])
     for case in run.cases:
         for target, measurements in case.measurements.items():
             add(case, target, _check_responses(measurements))
