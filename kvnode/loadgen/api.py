@@ -10,16 +10,18 @@ import os
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
+from types import UnionType
 from typing import Any
 
 import msgspec
 
 from kvnode.base.errors import ArgumentError, ConfigError
-from kvnode.base.files.safe_paths import open_file
-from kvnode.loadgen.judging.objectives import parse_objectives
+from kvnode.client.messages import wrong_type
+from kvnode.loadgen.judging.objectives import parse_objectives, require_objectives
 from kvnode.loadgen.judging.pairs import merge_runs
 from kvnode.loadgen.judging.verdicts import Check, Ratio, Verdict, assess
 from kvnode.loadgen.output import markdown
+from kvnode.loadgen.output.files import write_file
 from kvnode.loadgen.prefix_sandbox import PARENT_PREFIX, PrefixSandbox
 from kvnode.loadgen.results import Case, Run, read_run
 from kvnode.loadgen.runner import default_rounds, recording, run_rounds
@@ -77,17 +79,15 @@ class LoadTest:
         return report.render(self.assessment.run)
 
     def save(self, path: str | os.PathLike[str]) -> None:
-        """Writes `json` to a file, for a later `compare`. Errors: OSError."""
-        data = self.json()
-        with open(path, "wb", opener=open_file) as file:
-            file.write(data)
+        """Writes `json` to a file, for a later `compare`. After an OSError, it is unchanged."""
+        write_file(path, self.json())
 
 
 def measure(
     targets: Sequence[Target],
     workload: str,
     *,
-    slo: str = "",
+    slo: str | None = None,
     rounds: int | None = None,
     prefix: str = PARENT_PREFIX,
     verify: bool = False,
@@ -107,8 +107,19 @@ def measure(
 
     It returns when all rounds have ended. A missed objective is a verdict, and not an error.
 
-    Errors: CallerError for a wrong argument or an unusable target, and those of `Client`.
+    Errors: TypeError for a wrong type. CallerError for a wrong value or an unusable target, and
+        those of `Client`.
     """
+    _require_type("`targets`", targets, Sequence, "a list")
+    for target in targets:
+        _require_type("each of `targets`", target, Target, "a Target")
+        _require_type("`urls`", target.urls, list | tuple, "a list")
+    _require_type("`workload`", workload, str | os.PathLike, "a name or a path")
+    _require_type("`rounds`", rounds, int | None, "an int")
+    _require_type("`prefix`", prefix, str, "a str")
+    _require_type("`verify`", verify, bool, "True or False")
+    _require_type("`compact`", compact, bool, "True or False")
+    slo = _checked_slo(slo)
     if not targets or len({target.name for target in targets}) < len(targets):
         raise ArgumentError("`targets` must have at least one target, and no name twice")
     if rounds is not None and rounds < 1:
@@ -125,31 +136,51 @@ def measure(
     return LoadTest(run)
 
 
-def compare(*runs: LoadTest | str | os.PathLike[str], slo: str = "") -> LoadTest:
+def compare(*runs: LoadTest | str | os.PathLike[str], slo: str | None = None) -> LoadTest:
     """Compares load tests with the first of them, like `kvnode bench compare`.
 
     runs: results of `measure`, or the paths of saved ones. Of a single run, the first target is
         the baseline.
     slo: the objectives. A single run keeps its own by default.
 
-    Errors: OSError. CallerError for a file that is no saved run, for a wrong objective, and for a
-        relative one if the workloads differ or the runs have nothing in common.
+    Errors: OSError, and TypeError for a wrong type. CallerError for a file that is no saved run,
+        for a wrong objective, and for a relative one if the workloads differ or the runs have
+        nothing in common.
     """
+    for given in runs:
+        _require_type("each of `runs`", given, LoadTest | str | os.PathLike, "a LoadTest or a path")
+    slo = _checked_slo(slo)
     if not runs:
         raise ArgumentError("there are no runs to compare")
     loaded = [
         run.assessment.run if isinstance(run, LoadTest) else read_run(Path(run)) for run in runs
     ]
-    run = merge_runs(dict(zip(_labels(runs), loaded, strict=True))) if runs[1:] else loaded[0]
+    labelled = dict(zip(_labels(runs), loaded, strict=True))
+    run = merge_runs(labelled) if runs[1:] else loaded[0]
     run = msgspec.structs.replace(run, objectives=slo or run.objectives)
     workloads = [case.workload for case in run.cases]
     objectives = parse_objectives(run.objectives, workloads, has_baseline=len(run.targets) > 1)
     result = LoadTest(run)
-    unpaired = result.assessment.unpaired
-    is_unlike = not result.assessment.pairs or any(item.workloads_differ for item in unpaired)
-    if is_unlike and any(objective.is_relative for objective in objectives):
-        raise ConfigError(" ".join(["these runs get no verdict:", *map(str, unpaired)]))
+    if any(objective.is_relative for objective in objectives):
+        for label, part in labelled.items():
+            if part.baselines and runs[1:]:
+                raise ConfigError(f"{label} is itself a comparison: name one of its runs instead")
+        unpaired = result.assessment.unpaired
+        if not result.assessment.pairs or any(item.workloads_differ for item in unpaired):
+            raise ConfigError(" ".join(["these runs get no verdict:", *map(str, unpaired)]))
     return result
+
+
+def _require_type(name: str, value: object, kind: type | UnionType, expected: str) -> None:
+    if not isinstance(value, kind):
+        raise TypeError(f"{name} {wrong_type(expected, value)}")
+
+
+def _checked_slo(slo: str | None) -> str:
+    if slo is not None:
+        _require_type("`slo`", slo, str, "a str with commas between the objectives")
+        require_objectives(slo)
+    return slo or ""
 
 
 def _labels(runs: Sequence[LoadTest | str | os.PathLike[str]]) -> list[str]:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from kvnode.base.limits import MIB
 from kvnode.loadgen.judging.objectives import Objective
-from kvnode.loadgen.judging.verdicts import Verdict, judge_step
+from kvnode.loadgen.judging.verdicts import Verdict, has_missed, judge_step
 from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.quota import QuotaError
 from kvnode.loadgen.results import INTERRUPTED, QUOTA_LIMIT, Capacity, Case, Run
@@ -153,6 +153,10 @@ def sweep(
                 capacity.limit = f"At {case.load:,}, {outcome}."
             else:
                 capacity.inconclusive = f"At {case.load:,}, {outcome}."
+            name = sandbox.target.name
+            steps = [step for step in run.cases if name in step.measurements]
+            if search.failed and all(has_missed(objectives, step, name) for step in steps):
+                capacity.inconclusive = ""  # nothing suggests that a longer step would pass
 
 
 def _try_load(

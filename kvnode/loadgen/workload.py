@@ -128,6 +128,16 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
         return sum(own) + (self.clients if len(own) < len(operations) else 0)
 
     @property
+    def set_rates(self) -> dict[str, float]:
+        """The rate of each operation but compactions. It is empty if the mix has no rate."""
+        sent = {name: each for name, each in self.operations.items() if each.kind != "compact"}
+        weights = sum(each.weight for each in sent.values() if not each.own_rate)
+        rates = {
+            name: each.own_rate or self.rate * each.weight / weights for name, each in sent.items()
+        }
+        return rates if all(rates.values()) else {}
+
+    @property
     def names(self) -> list[str]:
         """The names of everything that is measured, in the order of their numbers."""
         names = list(self.operations)

@@ -18,8 +18,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kvnode.base.errors import ConfigError
-from kvnode.base.files.safe_paths import open_file
+from kvnode.base.errors import ConfigError, NewerFormatError
 from kvnode.cli import global_flags
 from kvnode.cli.fault import (
     EXIT_ARGS,
@@ -104,6 +103,7 @@ _OUTPUT = (
     Flag(
         "slo",
         "Objectives that set the exit status: 'p99<10ms,errors<0.1%', or 'p99<=+10%' of a baseline",
+        default=None,
         repeats=True,
     ),
     Flag("save", "Save the run as JSON", metavar="FILE"),
@@ -182,7 +182,7 @@ def run_command(args: Args) -> int:
             read_workload(source, **changes) for source in args.positional for changes in levels
         ]
         workloads = workloads or overview(len(targets), rounds, levels)
-        parse_objectives(args.slo, workloads, args.compact, has_baseline=len(targets) > 1)
+        parse_objectives(args.slo or "", workloads, args.compact, has_baseline=len(targets) > 1)
 
     def measure(sandboxes: Sequence[PrefixSandbox], run: Run) -> None:
         run.cases = [Case(workload) for workload in workloads]
@@ -228,7 +228,7 @@ def sweep(args: Args) -> int:
         given = read_workload(source, **changes)
         first = given.nodes or int(given.rate) or SWEEP_FIRST_RATE
         objectives = parse_objectives(
-            args.slo, [workload_at(first)], args.compact, len(targets) > 1
+            args.slo or "", [workload_at(first)], args.compact, len(targets) > 1
         )
     absolute = [objective for objective in objectives if not objective.is_relative]
     if not absolute:
@@ -284,14 +284,18 @@ bench = {"": run_command, "sweep": sweep, "compare": compare, "show": show}
 
 @contextmanager
 def _checking_arguments(args: Args) -> Iterator[None]:
-    """Checks the output flags, and treats a ConfigError as a wrong argument."""
+    """Checks the output flags, and treats an unusable objective or file as a wrong argument."""
+    from kvnode.loadgen.judging.objectives import require_objectives
+
     write_out = global_flags.setting(args, "write_out", "simple")
     if write_out not in ("simple", "table", "json", "markdown"):
         raise Fault("kvnode bench writes only a table, json or markdown", EXIT_ARGS)
     _check_output_files(args)
     try:
+        if args.slo is not None:
+            require_objectives(args.slo)
         yield
-    except ConfigError as error:
+    except (ConfigError, NewerFormatError) as error:
         raise Fault(str(error), EXIT_ARGS) from None
 
 
@@ -397,7 +401,7 @@ def _measure(
     from kvnode.loadgen.results import Run
     from kvnode.loadgen.runner import recording
 
-    run = Run(targets={}, cases=[], objectives=args.slo, verified=args.verify)
+    run = Run(targets={}, cases=[], objectives=args.slo or "", verified=args.verify)
     status = EXIT_ERROR
     view = LiveView()
     sandboxes = [
@@ -440,14 +444,17 @@ def _handle_stop_signals(stop: Callable[[], None], handlers: ExitStack) -> None:
 
 
 def _present(args: Args, result: LoadTest) -> int:
+    from kvnode.loadgen.output.files import write_file
     from kvnode.loadgen.output.terminal import print_run
 
+    unwritten = []
     try:
-        if args.save:
-            result.save(args.save)
-        if args.report:
-            with open(args.report, "wb", opener=open_file) as file:
-                file.write(result.html().encode())
+        for path, render in (args.save, result.json), (args.report, lambda: result.html().encode()):
+            try:
+                if path:
+                    write_file(path, render())
+            except OSError as error:
+                unwritten.append(f"{path}: {error.strerror}")
     finally:
         write_out = global_flags.setting(args, "write_out")
         if write_out == "json":
@@ -459,4 +466,6 @@ def _present(args: Args, result: LoadTest) -> int:
     for check in result.checks:
         if check.verdict in _STATUSES:
             report(f"{check.verdict.capitalize()}: {check}")
+    if unwritten:
+        raise Fault(f"can't write {'; '.join(unwritten)}", EXIT_IO)
     return _STATUSES.get(result.verdict or "", 0)

@@ -19,7 +19,7 @@ from kvnode.loadgen.workload import Workload
 UNSIGNED_PERCENT_MIN = 50
 """Whoever writes rate>5% probably means "at most 5% less", and would never see a regression."""
 _SIGNS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
-_OBJECTIVE = re.compile(r"(?:([\w-]+):)?(p100|p\d\d?(?:\.\d+)?|max|errors|rate)([<>]=?)(.+)")
+_OBJECTIVE = re.compile(r"(?:([\w-]+):)?(p100|p\d\d?(?:\.\d{1,9})?|max|errors|rate)([<>]=?)(.+)")
 
 
 class Objective(NamedTuple):
@@ -45,6 +45,12 @@ def percentile_of(measure: str) -> float | None:
     if measure in ("rate", "errors"):
         return None
     return 100 if measure == "max" else float(measure[1:])
+
+
+def require_objectives(text: str) -> None:
+    """Refuses an empty item, so that an unset variable in a script can't switch a check off."""
+    if not all(part.strip() for part in text.split(",")):
+        raise ConfigError(f'"{text}" has an empty objective: write one, such as p99<10ms')
 
 
 def parse_objectives(
@@ -87,6 +93,11 @@ def _parse(text: str) -> Objective:
         is_relative = measure != "errors" and bound.endswith("%")
         if is_relative:
             number = _parse_ratio(text, measure, bound)
+            if sign.startswith(">") != (measure == "rate"):
+                raise ConfigError(
+                    f"the objective {text} would pass a regression: bound a latency from above, "
+                    "as in p99<=+10%, and the rate from below, as in rate>=95%"
+                )
         elif measure == "errors":
             if not bound.endswith("%") or bound.startswith(("+", "-")):
                 raise ValueError

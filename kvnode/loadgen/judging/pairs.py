@@ -97,8 +97,8 @@ def find_pairs(run: Run) -> tuple[list[Pair], list[Unpaired]]:
             shared = [case for case in own if baseline in case.measurements]
             if own and not shared:
                 unpaired.append(Unpaired(own[0], target, _why_no_baseline(run, baseline)))
-            if not own and any(baseline in case.measurements for case in series):
-                unpaired.append(Unpaired(series[0], target, f"only {baseline} has measured it"))
+            if not own and (others := [case for case in series if baseline in case.measurements]):
+                unpaired.append(Unpaired(others[0], target, f"only {baseline} has measured it"))
             for case in shared:
                 if differences := _describe_differences(case, target, baseline):
                     reason = f"its workload differs from that of {baseline} in {differences}"

@@ -2,8 +2,8 @@
 
 One rule decides each objective. The measurements leave a range of possible values. For a relative
 objective, that is the confidence interval of the ratio. For an absolute one, it is the measured
-value, or has no upper end while samples are missing. The check passes if the whole range meets the
-objective, misses it if none of the range does, and is inconclusive otherwise.
+value, or is open on one side while samples are missing. The check passes if the whole range meets
+the objective, misses it if none of the range does, and is inconclusive otherwise.
 
 The more relative checks a run has, the likelier one of them is unlucky. So they share one
 FALSE_ALARM_PART (Bonferroni's correction), and all intervals of the run have that confidence.
@@ -21,6 +21,7 @@ from msgspec import Struct
 from kvnode.loadgen.judging.intervals import ROUNDS_MAX, Estimate, estimate
 from kvnode.loadgen.judging.objectives import Objective, parse_objectives, percentile_of
 from kvnode.loadgen.judging.pairs import Pair, Unpaired, baselines_of, find_pairs
+from kvnode.loadgen.judging.set_rates import comparable_rounds, served_part
 from kvnode.loadgen.results import (
     ALL,
     INTERRUPTED,
@@ -28,7 +29,6 @@ from kvnode.loadgen.results import (
     Figures,
     Measurement,
     Run,
-    by_round,
     figure,
     over_rounds,
 )
@@ -36,7 +36,10 @@ from kvnode.loadgen.results import (
 FALSE_ALARM_PART = 0.05
 TAIL_SAMPLES_MIN = 5
 """A percentile needs this many samples above it, so p99 needs 500 in all."""
-RATE_SAMPLES_MIN = 10
+SAMPLES_MIN = 10
+"""The other measures need this many."""
+CARRIED_PART_MIN = 0.9
+"""A step of a sweep must serve this part of its rate."""
 RATIO_SHOWN_MAX = 100
 ROUNDS_ADVISED = 6
 """For a run with a single round, whose noise is unknown."""
@@ -185,7 +188,8 @@ def assess(run: Run) -> Assessment:
         if relative or not pair.case.load:
             add(pair.case, pair.target, _check_new_errors(pair, objectives))
     for case, target, reason, _ in unpaired:
-        for objective in _applicable(relative, case, target):
+        measured = target if target in case.measurements else baselines_of(run)[target]
+        for objective in _applicable(relative, case, measured):
             add(case, target, [_Outcome(Verdict.INCONCLUSIVE, objective.text, reason)])
     for target in judged:
         checked = {check.objective for check in checks if check.target == target}
@@ -201,6 +205,16 @@ def judge_step(objectives: Sequence[Objective], case: Case, target: str) -> tupl
         if own := [outcome for outcome in outcomes if outcome.verdict == verdict]:
             return verdict, ", ".join(f"{item.objective} ({item.finding})" for item in own)
     return Verdict.PASSED, ""
+
+
+def has_missed(objectives: Sequence[Objective], case: Case, target: str) -> bool:
+    """Returns whether a step has failed, or would if its few samples were enough."""
+    return judge_step(objectives, case, target)[0] == Verdict.FAILED or not all(
+        objective.allows(
+            _measured(objective, over_rounds(case.measurements[target], objective.operation))
+        )
+        for objective in _applicable(objectives, case, target)
+    )
 
 
 def _applicable(objectives: Iterable[Objective], case: Case, target: str) -> list[Objective]:
@@ -234,9 +248,9 @@ def _decide(objective: Objective, low: float, high: float) -> Verdict:
     return Verdict.REGRESSED if objective.is_relative else Verdict.FAILED
 
 
-def _samples_needed(tail_percent: float) -> int:
-    """Returns how many samples have TAIL_SAMPLES_MIN in this part. One decides none or all."""
-    return ceil(round(100 * TAIL_SAMPLES_MIN / tail_percent, 3)) if 0 < tail_percent < 100 else 1
+def samples_needed(tail_percent: float) -> int:
+    """Returns how many samples have TAIL_SAMPLES_MIN in this part, and at least SAMPLES_MIN."""
+    return max(ceil(round(100 * TAIL_SAMPLES_MIN / (tail_percent or inf), 3)), SAMPLES_MIN)
 
 
 def _shortage(samples: int, needed: int, rounds: int, owner: str = "it") -> _Shortage:
@@ -253,6 +267,10 @@ def _check_absolute(objectives: Sequence[Objective], case: Case, target: str) ->
     for objective in _applicable(absolute, case, target):
         total = over_rounds(measurements, objective.operation)
         yield _check_bound(objective, total, len(measurements))
+    if absolute and case.load:
+        part = served_part(case.workload_of(target), measurements, ALL)
+        if part < CARRIED_PART_MIN:
+            yield _Outcome(Verdict.FAILED, "the set rate", f"it served {part:.0%} of it")
     # A failed request has no latency, so none may fail. With a baseline, see `_check_new_errors`.
     if objectives and len(absolute) == len(objectives):
         strict = _without_error_bound(measurements, objectives)
@@ -260,26 +278,39 @@ def _check_absolute(objectives: Sequence[Objective], case: Case, target: str) ->
             yield _Outcome(Verdict.FAILED, "no errors", f"{failed:,} failed")
 
 
+def _measured(objective: Objective, total: Figures) -> float:
+    """Returns the figure that an absolute objective bounds, in the unit of its bound."""
+    if (percentile := percentile_of(objective.measure)) is not None:
+        return total.latency(percentile)
+    if objective.measure == "rate":
+        return total.rate
+    return 100 * total.failed / (total.count + total.failed or 1)
+
+
 def _check_bound(objective: Objective, total: Figures, rounds: int) -> _Outcome:
     """Too few samples can miss a bound, if even perfect further ones would not help."""
     percentile = percentile_of(objective.measure)
+    value = _measured(objective, total)
+    samples = total.count + total.failed
+    # These two limit the range of possible values while samples are missing.
+    low, high = value, inf
     if objective.measure == "rate":
-        verdict = _decide(objective, total.rate, total.rate)
-        return _Outcome(verdict, objective.text, f"{total.rate:,.0f}/s")
-    if percentile is None:
-        samples, needed = total.count + total.failed, _samples_needed(objective.bound)
-        low = 100 * total.failed / max(samples, needed)
-        finding = f"{100 * total.failed / (samples or 1):.3g}%"
+        needed, finding = SAMPLES_MIN, f"{value:,.0f}/s"
+        low, high = 0, value
+    elif percentile is None:
+        needed, finding = samples_needed(objective.bound), f"{value:.3g}%"
+        low, high = 100 * total.failed / needed, 100
     elif not total.count:
         return _Outcome(Verdict.FAILED, objective.text, "no success")
     else:
-        samples, needed = total.samples, _samples_needed(100 - percentile)
-        low = total.latency(percentile)
-        finding = f"{low * 1000:,.2f} ms"
-        if samples < needed:
+        samples, needed = total.samples, samples_needed(100 - percentile)
+        finding = f"{value * 1000:,.2f} ms"
+        if samples < needed and percentile < 100:
             rank = samples - TAIL_SAMPLES_MIN
             low = total.latency(100 * rank / samples) if rank > 0 else 0
-    verdict = _decide(objective, low, inf if samples < needed else low)
+    verdict = (
+        _decide(objective, low, high) if samples < needed else _decide(objective, value, value)
+    )
     if verdict == Verdict.INCONCLUSIVE:
         return _Outcome(verdict, objective.text, *_shortage(samples, needed, rounds))
     return _Outcome(verdict, objective.text, finding)
@@ -288,8 +319,11 @@ def _check_bound(objective: Objective, total: Figures, rounds: int) -> _Outcome:
 def _estimate(pair: Pair, operation: str, measure: str) -> Estimate | _Shortage:
     case, target, baseline = pair
     percentile = percentile_of(measure)
-    needed = RATE_SAMPLES_MIN if percentile is None else _samples_needed(100 - percentile)
-    own, other = (by_round(case.measurements[name], operation) for name in (target, baseline))
+    needed = SAMPLES_MIN if percentile is None else samples_needed(100 - percentile)
+    own, other = (
+        comparable_rounds(case.workload_of(name), case.measurements[name], operation)
+        for name in (target, baseline)
+    )
     # A target's throughput may well be 0. But nothing can be divided by a baseline's 0.
     for name, rounds in [(baseline, other)] + ([] if percentile is None else [(target, own)]):
         samples = sum(min(figures.samples, figures.count) for figures in rounds)

@@ -20,7 +20,14 @@ from kvnode._core.loadgen.tally import NOT_SENT
 from kvnode.client.reads.metrics_page import percentile
 from kvnode.loadgen.judging.objectives import Objective, parse_objectives, percentile_of
 from kvnode.loadgen.judging.pairs import Pair
-from kvnode.loadgen.judging.verdicts import Assessment, Ratio, Verdict, describe_ratio
+from kvnode.loadgen.judging.verdicts import (
+    Assessment,
+    Ratio,
+    Verdict,
+    describe_ratio,
+    judge_step,
+    samples_needed,
+)
 from kvnode.loadgen.results import (
     ALL,
     Case,
@@ -360,10 +367,8 @@ def headlines(assessment: Assessment) -> list[Statement]:
         lines.append(" ".join(_describe_peak(run, cases, target) for target in targets))
         text = f"{cases[0].workload.name}: " + "\n".join(filter(None, lines))
         measurements = _measurements_of(cases)
-        failed = sum(measurement.operations[ALL].failed for measurement in measurements)
-        if failed:
-            text += f" Failed requests: {failed:,}."
-        statements.append(_with_limits(text, measurements, is_warning=failed > 0))
+        has_errors = any(measurement.operations[ALL].failed for measurement in measurements)
+        statements.append(_with_limits(text, measurements, is_warning=has_errors))
     return statements
 
 
@@ -375,11 +380,19 @@ def _describe_peak(run: Run, cases: Sequence[Case], target: str) -> str:
     }
     level, total = max(totals.items(), key=lambda item: item[1].rate)
     name = target if len(run.targets) > 1 else "the store"
+    failed = sum(each.failed for each in totals.values())
+    errors = f", and {failed:,} failed" if failed else ""
     if not total.count:
-        return f"{name} served no request."
+        return f"{name} served no request{errors}."
     rate = f"{figure(total.rate)} requests/s"
     served = f"peaked at {rate} with {describe_clients(level)}" if level else f"served {rate}"
-    return f"{name} {served}, at a p99 of {figure(total.latency(99) * 1000)} ms."
+    return f"{name} {served}{describe_p99(total)}{errors}."
+
+
+def describe_p99(total: Figures) -> str:
+    """Returns the end of a sentence about throughput, or "" if there are too few samples."""
+    has_enough = total.samples >= samples_needed(tail_percent=1)
+    return f", at a p99 of {figure(total.latency(99) * 1000)} ms" if has_enough else ""
 
 
 def _describe_ratios(assessment: Assessment, pair: Pair) -> str:
@@ -415,15 +428,16 @@ def conclusions(run: Run) -> list[Statement]:
     """Returns what a sweep and verification have shown."""
     statements = []
     for target, capacity in run.capacities.items():
-        if capacity.load:
-            text = f"{target} carries {capacity.load:,} {capacity.unit}. {capacity.limit}"
-            carried = [
-                measurement
-                for case in run.cases
-                if case.load == capacity.load
-                for measurement in case.measurements.get(target, [])
-            ]
-            statements.append(_with_limits(text, carried, capacity.is_lower_bound))
+        for case in run.cases:
+            if 0 < case.load == capacity.load and target in case.measurements:
+                # A saved sweep may have searched with other objectives, or with too few samples.
+                verdict, which = judge_step(_objectives(run), case, target)
+                load = f"{capacity.load:,} {capacity.unit}"
+                text = f"{target} carries {load}. {capacity.limit}"
+                if verdict != Verdict.PASSED:
+                    text = f"The sweep of {target} found {load}, but that does not pass {which}."
+                is_warning = capacity.is_lower_bound or verdict != Verdict.PASSED
+                statements.append(_with_limits(text, case.measurements[target], is_warning))
     measurements = _measurements_of(run.cases)
     if not measurements:
         return statements

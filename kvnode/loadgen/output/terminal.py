@@ -104,8 +104,7 @@ class LiveView(Observer):
         text = f"{target} at {case.load:,}{' nodes' if case.workload.nodes else '/s'}: {outcome}."
         if target in case.measurements:
             total = over_rounds(case.measurements[target], ALL)
-            p99 = figure(total.latency(99) * 1000)
-            text += f" It served {figure(total.rate)} requests/s, at a p99 of {p99} ms."
+            text += f" It served {figure(total.rate)} requests/s{summary.describe_p99(total)}."
         self._console.print(text, soft_wrap=True)
 
     def _chart_width(self) -> int:

@@ -165,6 +165,13 @@ def test_each_concurrency_level_runs_on_each_target(
     assert "put, 20 clients on b, p50<1us" in bench(f"compare {path} --slo p50<1us", 1)
 
 
+@pytest.fixture
+def any_speed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets a step of a sweep pass, however far it falls behind its rate."""
+    monkeypatch.setattr("kvnode.loadgen.judging.verdicts.CARRIED_PART_MIN", 0)
+
+
+@pytest.mark.usefixtures("any_speed")
 def test_a_sweep_reports_the_load_that_was_carried(bench: Bench, node: Node) -> None:
     sweep = f"sweep --endpoints {node.address} --key-space-size 5"
     said = bench(f"{sweep} kubernetes --total 20 --kubernetes-nodes 1000 --max 1500 --slo max<1h")
@@ -175,6 +182,7 @@ def test_a_sweep_reports_the_load_that_was_carried(bench: Bench, node: Node) -> 
 
 
 @pytest.mark.slow(seconds=5)
+@pytest.mark.usefixtures("any_speed")
 @pytest.mark.parametrize("clients", [1, 20])
 def test_a_sweep_warns_if_all_clients_were_busy(bench: Bench, node: Node, clients: int) -> None:
     """All 20 requests are due before the first response can arrive."""

@@ -59,9 +59,9 @@ def test_a_distant_target_has_regressed(
 
 def test_python_measures_and_cleans_up(server: Node | Etcd) -> None:
     targets = [Target(name, [url(server)], timeout=60) for name in "ab"]
-    result = measure(targets, "put", slo="p99<=+10%,max<1h", rounds=2, total=3, verify=True)
+    result = measure(targets, "put", slo="p99<=+10%,max<1h", rounds=2, total=5, verify=True)
     assert [(check.verdict, check.rounds_needed) for check in result.checks] == [
-        ("inconclusive", 167),
+        ("inconclusive", 100),
         ("passed", None),
     ]
     with Client(url(server), timeout=60) as client:

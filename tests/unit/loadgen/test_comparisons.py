@@ -68,7 +68,8 @@ def test_a_target_without_a_baseline_does_not_pass() -> None:
 def test_a_workload_that_only_the_baseline_has_is_named() -> None:
     cases = [Case(replace(PUT, name=name), {"a": FAST}) for name in ("put", "other")]
     result = compare(LoadTest(Run(targets={"a": ""}, cases=cases)), load_test(a=FAST), slo=SLO)
-    assert result.verdict == "passed" and "other on run 2 was not compared" in result.markdown()
+    assert result.verdict == "inconclusive"
+    assert "other on run 2 was not compared" in result.markdown()
 
 
 def test_a_difference_between_sweeps_is_named_once() -> None:

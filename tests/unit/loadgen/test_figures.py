@@ -305,7 +305,7 @@ def test_a_limited_capacity_is_a_warning(cause: str) -> None:
 @pytest.mark.parametrize("busy_from", [20, 21])
 def test_busy_clients_at_the_lowest_failed_load_make_a_warning(busy_from: int) -> None:
     def measure(workload: Workload) -> Measurement:
-        measured = measurement([100 if workload.rate < 20 else 5000])
+        measured = measurement([100 if workload.rate < 20 else 5000] * workload.rate)
         return replace(measured, notes=[CLIENTS_LIMIT] if workload.rate >= busy_from else [])
 
     sandbox = Mock(run=measure, observer=Observer(), target=Target("a", []))
@@ -322,7 +322,7 @@ def test_a_result_that_the_generator_limited_is_not_green(
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.delenv("NO_COLOR", raising=False)
-    run = run_of(measurement([100]), replace(measurement([100]), generator_limited=limited))
+    run = run_of(measurement([100] * 9), replace(measurement([100]), generator_limited=limited))
     print_run(assess(run))
     assert f"{colour}Verdict: passed. The objectives were met" in capsys.readouterr().out
     assert headlines(assess(run))[0].is_warning == limited
