@@ -79,7 +79,7 @@ class LoadTest:
         return report.render(self.assessment.run)
 
     def save(self, path: str | os.PathLike[str]) -> None:
-        """Writes `json` to a file, for a later `compare`. After an OSError, it is unchanged."""
+        """Writes `json` to a file, for a later `compare`. Errors: OSError; the old file stays."""
         write_file(path, self.json())
 
 
