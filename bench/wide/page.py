@@ -17,13 +17,15 @@ CAUSES = {
     r"^Short command": "the start of Python",
     r"snapshot restore": "two starts of Python, and a WAL segment that is filled with zeros",
     r"^Command": "the start of Python, and a Python object for each key",
-    r"^Client": "a Python object for each key, or asyncio's work for each call",
+    r"^Client": "the client builds an object for each key",
     r"^HTTP": "HTTP/1.1 and the page run in Python, and a probe reads the member's status",
     r"lock|campaign|proclaim|leader of": "the service runs in Python, and makes local calls",
     r"keep-alive|TTL|of leases": (
         "the gateway asks the consensus process; in a cluster, a quorum also confirms the leader"
     ),
-    r"new watch": "accepting a connection runs in Python, and OpenSSL's handshake is slower",
+    r"^(JSON|WebSocket): new watch": (
+        "accepting a connection runs in Python, and OpenSSL's handshake is slower"
+    ),
     r"large put": "three processes copy the value, and new pages of the memtable cause faults",
     r": hash, ": "Hash also verifies each record's checksum",
     r"defragmentation": "a new process copies the database, while clients are served",
