@@ -19,6 +19,7 @@ import pytest
 import kvnode
 from kvnode import AppliedError, Client, RequestError, UncertainError, pipeline
 from kvnode.base.codes import Code
+from kvnode.base.progress import no_progress
 from kvnode.base.text.key_names import Key
 from kvnode.cli.main import run
 from kvnode.console.access import Access
@@ -260,12 +261,13 @@ def test_a_failure_to_print_is_not_a_failure_to_write(store: StoreUnderTest) -> 
 @pytest.mark.parametrize("member", [False, True])
 def test_a_rollback_in_the_console(store: StoreUnderTest, member: bool) -> None:
     to = store.client.put("/p/a", "old").revision
-    previewed = store.client.put("/p/a", "new").revision
+    store.client.put("/p/a", "new")
     with (
         losing(store, Loss("response", member, lambda rival: rival.put("/p/a", "theirs"))) as url,
         kvnode.connect(url, timeout=WAIT_SECONDS) as client,
     ):
         history = HistoryRoutes(client, Access(client, ""))
+        previewed = history.rollback_preview(Key(b"/p/"), to, no_progress)["digest"]
         if member:
             with pytest.raises(UncertainError):
                 history.rollback(Key(b"/p/"), to, previewed)
