@@ -22,10 +22,14 @@ from tests.support.waiting import SECONDS_MAX, wait_until
 pytestmark = pytest.mark.full
 
 WORKER = """
-import os, signal, sys
+import os, signal, sys, threading
 caught = signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1
-for number in caught:
-    signal.signal(number, lambda number, _: os.write(1, b"%d\\n" % number))
+def report():
+    while True:
+        os.write(1, b"%d\\n" % signal.sigwait(caught))
+# A handler would not run if its signal came just before the read of input() blocks.
+signal.pthread_sigmask(signal.SIG_BLOCK, caught)
+threading.Thread(target=report, daemon=True).start()
 os.write(1, b"%d\\n" % os.getpid())
 sys.exit(int(input()))
 """
