@@ -347,8 +347,12 @@ cdef class NativeConnections(ResponseWriter):
         return 0
 
     cdef int undo_response(self, const RequestHandle *ref) except -1:
-        self.conns[ref.conn].out.n = self.open_at
-        self.conns[ref.conn].responses -= 1
+        cdef ClientConnection *conn = self.conns[ref.conn]
+        conn.out.n = self.open_at
+        conn.responses -= 1
+        if conn.responses == 0:
+            # A read that waits must not keep the buffer of its first step, which is not charged.
+            kv_buf_trim(&conn.out, OUT_KEEP_BYTES)
         return 0
 
     cdef bint flush(self) except? True:

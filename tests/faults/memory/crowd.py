@@ -176,7 +176,7 @@ class NativeClient:
         state = MORE
         while state & (MORE | PART):
             code, state, body = await responses.get()
-            assert code == Code.OK, f"{Code(code).name} {bytes(body).decode()}"
+            assert code == Code.OK, f"{Code(code).name} {bytes(body).decode(errors='replace')}"
             parts.append(body)
             if not state & PART:
                 yield count_keys(request.kind, b"".join(parts))

@@ -99,6 +99,7 @@ def test_search(tmp_path: Path, trial: int) -> None:
     [
         (200, "list", 10 * MB, CLIENTS_BYTES_DEFAULT),
         (600, "list", 4 * MB, CLIENTS_BYTES_DEFAULT),
+        (600, "list", MB // 2, 96 * MIB),  # less than the first steps of all these reads take
         (900, "put", crowd.PUT_BYTES, CLIENTS_BYTES_DEFAULT),
         (250, "put", crowd.PUT_BYTES, CHART_BYTES),
     ],
