@@ -251,6 +251,8 @@ class Side:
             output = re.sub(r"\b([0-9a-f]{15,16}|\d{17,20})\b", "ID", output)
         if command.startswith("member"):  # members are ordered by id, which varies
             output = " ".join(sorted(re.findall(r"[\w:/.]+", output)))
+            # kvnode's command adds the reason to etcd's text.
+            errors = [re.sub(r": member \w+ does not respond$", "", line) for line in errors]
         return Result(status, output, re.sub(r'\(?(strconv|").*', "", errors[-1]) if errors else "")
 
     def _masked(self, text: str) -> str:
