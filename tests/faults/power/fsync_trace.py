@@ -82,7 +82,9 @@ class FsyncTrace:
         prints a message.
         """
         expected = set(messages)
-        for call, arguments, result in _LINE.findall(self._output.read_text()):
+        # strace breaks the line of a call if another thread has an event meanwhile.
+        text = self._output.read_text().replace(" <unfinished ...>\n", "")
+        for call, arguments, result in _LINE.findall(text):
             if call == "write" and re.match(r"\d+<pipe:", arguments):
                 for message in [message for message in expected if message in arguments]:
                     expected.remove(message)
