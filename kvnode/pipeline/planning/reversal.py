@@ -116,10 +116,14 @@ def read_steps(
                 sorter.add([Record(key, value, file=0, line=0, column=0)], len(key) + len(value))
     contents = SourceContents(sorter.finish())
     where = f" {'named' if only_key else 'under'} {printable(name)}" if name else ""
-    if not contents.records.item_count:
+    if not with_changes:
         raise PipelineError(
             f"there is nothing to revert: no key{where} was changed then; "
             "`kvnode history` lists the revisions"
+        )
+    if not contents.records.item_count:
+        raise PipelineError(
+            "there is nothing to revert: --exclude leaves out every key that was changed"
         )
     warnings = WarningLines()
     for span in filter(with_changes.isdisjoint, ranges):

@@ -74,6 +74,12 @@ def test_the_undo_of_many_revisions_skips_those_of_others(store: StoreUnderTest)
     assert store.contents() == STORED | {"/p/theirs": "1"}
 
 
+def test_the_error_says_that_all_changed_keys_are_excluded(store: StoreUnderTest) -> None:
+    revision = store.client.put("/p/a", "1").revision
+    printed = store.refused(f"revert {revision} --prefix /p/ --exclude a")
+    assert "nothing to revert: --exclude leaves out every key that was changed" in printed
+
+
 def test_a_prefix_limits_it(store: StoreUnderTest) -> None:
     revision = store.client.txn(then=[put("/p/a", "1"), put("/p2/a", "1")]).revision
     assert "nothing to revert" in store.refused(f"revert {revision} --prefix /typo/")
