@@ -138,7 +138,7 @@ class LeaseChecks:
         """Records a LeaseQuery that a member's consensus receives."""
         if kind != Frame.KEEP_ALIVE:
             return
-        if member.is_stopping and member.node.transferee:
+        if member.is_stopping and member.consensus.leadership_transfer.attempt:
             self.sim.world.count(Effect.KEEP_ALIVE_AT_STOP)
         for (lease_id,) in struct.iter_unpack("<q", LeaseQuery.decode(query).ids):
             if lease_id in self.stored:

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from tests.sim.member import Member
 
 POLL_US = 5 * MS
+TRANSFER_US = 10 * MS  # about how long a leader takes to stop, choose a successor and hand over
 
 
 def restart_cleanly(member: Member) -> Steps:
@@ -39,7 +40,7 @@ def restart_cleanly(member: Member) -> Steps:
     was_leader = member.up and member.node.role == Role.LEADER and not member.node.sole
     if was_leader:
         # A leader hands over within milliseconds, which few keep-alives would hit by chance.
-        sim.leases.renew_within(3 * MS)
+        sim.leases.renew_within(TRANSFER_US)
     member.loop.after(0.003, lambda: _stop_consensus(member))
     yield from wait("consensus", lambda: not member.up)
     member.crash(power=False, alone=True)
