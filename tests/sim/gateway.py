@@ -411,7 +411,7 @@ class Gateway:
             checks.open_attempts[attempt] += 1
             self.host.sim.late_writes.on_read(self, operation)
             self.writes += 1
-            if self.writes % NEARLY_FULL_EVERY == 0:
+            if self.writes % NEARLY_FULL_EVERY == 0 and not self.host.sim.planned:
                 counters.set(STORED_MAX, self.host.machine.stored_bytes + NEARLY_FULL_BYTES)
         elif not operation.serializable and counters.get(COMMIT) & SOLE:
             self.world.count(Effect.SOLE_VOTER_READ)

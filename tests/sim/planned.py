@@ -50,6 +50,7 @@ FAILURES = (
     Code.QUARANTINED,
     Code.NOT_FOR_LEARNER,
     Code.REMOVED,
+    Code.NO_SPACE,
 )
 RESENT_BY_CLIENTS = Kind.LEASE_KEEP_ALIVE, Kind.LEASE_TIME_TO_LIVE
 """A gateway that stops doesn't wait for these. Their clients send them to another member."""
