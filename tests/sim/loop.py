@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 
 Callback = Callable[[], None]
 
+TURN_US = 20
+"""A turn takes time too. Otherwise a process that polls would never see the clock advance."""
+
 
 class Loop:
     """The loop of one run of a member's applier or, by default, of its consensus."""
@@ -63,11 +66,11 @@ class Loop:
             self._due.append(callback)
             self._on_timer()
 
-        self.world.after(int(seconds * SECOND / self.member.rate), due)
+        delay = int(seconds * SECOND / self.member.rate)
+        self.world.after(max(delay, TURN_US) if seconds > 0 else 0, due)
 
     def turn_within(self, seconds: float) -> None:
-        # A turn takes time too. Otherwise a process that polls would never see the clock advance.
-        by = self.world.now + 20 + max(0, int(seconds * SECOND / self.member.rate))
+        by = self.world.now + TURN_US + max(0, int(seconds * SECOND / self.member.rate))
         if 0 <= self._turn_by <= by:
             return
         self._turn_by = by
