@@ -12,7 +12,7 @@ from tests.ecosystem import programs
 from tests.ecosystem.suite import Result, add_result, need, run
 from tests.ecosystem.targets import Target
 
-NAME = "rust etcd-client 0.19.0"
+NAME = "rust etcd-client 0.21.1"
 LEFT_OUT = {
     "test_auth": "creates users that affect later tests",
     "test_role": "creates users that affect later tests",

@@ -1,6 +1,6 @@
 module peers
 
-go 1.26
+go 1.27
 
 require (
 	github.com/anishathalye/porcupine v1.3.1

@@ -1,6 +1,6 @@
 module clients
 
-go 1.26
+go 1.27
 
 require (
 	go.etcd.io/etcd v0.5.0-alpha.5.0.20200910180754-dd1b699fc489

@@ -8,7 +8,7 @@
     <dependency>
       <groupId>org.springframework.boot</groupId>
       <artifactId>spring-boot-starter</artifactId>
-      <version>3.5.6</version>
+      <version>4.2.1</version>
     </dependency>
   </dependencies>
 </project>

@@ -133,7 +133,7 @@ def why_missing() -> str:
     """Returns the message to show when `find` returns None."""
     if not enabled:
         return "needs etcd or a Go program, so it should have the mark `full`"
-    advice = f"needs etcd {VERSION} or a Go program: install Go 1.26, and the tests build them"
+    advice = f"needs etcd {VERSION} or a Go program: install Go 1.27, and the tests build them"
     return "; ".join([advice, *sorted(set(_build_errors.values()))])
 
 
@@ -142,7 +142,7 @@ def _is_ready(line: str) -> bool:
         return False
     try:
         return json.loads(line)["msg"] == "ready to serve client requests"
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return False
 
 

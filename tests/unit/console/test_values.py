@@ -18,7 +18,7 @@ from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.console.server import STATIC
 from tests.support.servers.console import DEPLOYMENT, kubernetes_values
 
-NODE = ["node", "--experimental-detect-module", "--input-type=module", "-e"]
+NODE = ["node", "--input-type=module", "-e"]
 Call = Callable[..., Any]
 SERVE = """
 globalThis.location = { search: "" };
@@ -39,7 +39,7 @@ TYPE = encode_fields([(1, "v1"), (2, "Pod")])
 def js() -> Iterator[Call]:
     """Calls a function of the page. Bytes become a value in base64."""
     if not shutil.which("node") or subprocess.run([*NODE, "0"]).returncode != 0:
-        pytest.skip("needs Node.js 20.10 or newer")
+        pytest.skip("needs Node.js")
 
     def call(*words: object) -> Any:
         assert node.stdin and node.stdout

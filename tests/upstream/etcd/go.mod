@@ -1,6 +1,6 @@
 module etcd
 
-go 1.26
+go 1.27
 
 require go.etcd.io/etcd/tests/v3 v3.7.1
 
