@@ -54,8 +54,6 @@ SHOWN = README_ROWS.union(
 )
 WHOLE_GROUPS = PLANNED_TITLES | WIDE_TITLES
 """Their tables summarize all rows."""
-README_PYTHON = "Debian's Python"
-"""The container image has this build."""
 TITLES = {name: group.title for name, group in PUBLISHED.items()}
 TITLES |= STORE_TITLES | STORM_TITLES | FAULT_TITLES | PLANNED_TITLES | WIDE_TITLES
 
@@ -103,13 +101,8 @@ def publish(results: Path, root: Path) -> None:
     """Updates the documents under `root`. If the README lacks a row, it exits without a change."""
     published = root / "docs/reference/benchmarks.json"
     rows = _merge(read_rows(published), read_rows(results))
-    usable = {key for key, row in rows.items() if README_PYTHON in row.conditions}
-    if missing := sorted({group for group, _ in README_ROWS - usable}):
-        raise SystemExit(
-            f"The README needs rows from {README_PYTHON}. On Debian, run this as root in a "
-            "checkout without .venv: "
-            f'PYTHON=/usr/bin/python3 make bench ARGS="{" ".join(missing)}"'
-        )
+    if missing := sorted({group for group, _ in README_ROWS - rows.keys()}):
+        raise SystemExit(f'The README lacks rows. As root: make bench ARGS="{" ".join(missing)}"')
     write_rows(published, filter(_is_published, rows.values()))
     all_tables = root / "build/bench/tables.md"
     all_tables.parent.mkdir(parents=True, exist_ok=True)

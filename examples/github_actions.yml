@@ -8,7 +8,7 @@
 #
 #   users             ci-read may read /shop/, and ci-write may also write it
 #   variables         KVNODE_ENDPOINTS, which the runner must reach; KVNODE_CA, the CA's certificate;
-#                     KVNODE_WHEEL, the URL of the file from `make wheel`, built with Python 3.13
+#                     KVNODE_WHEEL, the URL of the file from `make wheel`, built with Python 3.15
 #   a secret          READ_PASSWORD
 #   an environment    production, which only main may use, with the secret WRITE_PASSWORD
 #   a rule for main   requires a review, the check "plan", and a branch that is up to date
@@ -70,7 +70,7 @@ jobs:
       - &python
         uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - &install
         name: Install kvnode
         run: |

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Cross-compiles the working tree for arm64, for `make test-arm64`. It runs on Debian for x86-64,
-# after `make setup`, and .venv must have the same version of Python as Debian.
+# after `make setup`, and needs micromamba.
 #
 # The result is build/arm64/source. Its .venv/bin/python runs under qemu-user, so nothing is
 # registered with the kernel. A second run compiles only what has changed.
@@ -16,6 +16,7 @@ version=$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
 target=aarch64-linux-gnu
 work=$project/build/arm64
 system=$work/system     # Debian's files for arm64
+runtime=$work/python    # conda-forge's Python for arm64
 source=$work/source
 venv=$source/.venv
 packages=$venv/lib/python$version/site-packages
@@ -41,12 +42,16 @@ private_apt() {
 unpack_system() {
   local apt=(private_apt apt-arm64 -o APT::Architecture=arm64 -o APT::Architectures=arm64)
   "${apt[@]}" update
-  "${apt[@]}" install --download-only --no-install-recommends \
-    "python$version" "libpython$version-dev" liblmdb-dev libnghttp2-dev libstdc++6 \
-    || die "apt-get failed. If Debian has no Python $version, make .venv with Debian's python3."
+  "${apt[@]}" install --download-only --no-install-recommends liblmdb-dev libnghttp2-dev libstdc++6
   for package in apt-arm64/archives/*.deb; do dpkg --extract "$package" unpacking; done
   rm -r unpacking/etc     # qemu would prefer it to the machine's /etc
   mv unpacking "$system"
+}
+
+# Python runs on the build machine only under qemu, so micromamba must not call it.
+install_python() {
+  micromamba create --quiet --yes --override-channels --channel conda-forge --no-pyc \
+    --platform linux-aarch64 --prefix "$runtime" "python=$version"
 }
 
 # Takes qemu from Debian 13. That of Debian 12 can't map far beyond a file's end, as LMDB does.
@@ -71,7 +76,7 @@ copy_source() {
 
 # Makes setuptools, which runs natively, call the cross-compiler.
 use_cross_compiler() {
-  local headers="-I'$system/usr/include/python$version' -idirafter '$system/usr/include'"
+  local headers="-I'$runtime/include/python$version' -idirafter '$system/usr/include'"
   mkdir -p libraries
   ln -sf "$system/usr/lib/$target"/lib{lmdb,nghttp2}.so libraries
   export CC="$target-gcc $headers" LDSHARED="$target-gcc -shared -L'$work/libraries'"
@@ -81,11 +86,11 @@ use_cross_compiler() {
 
 create_venv() {
   mkdir -p "$venv/bin" "$packages"
-  echo "home = $system/usr/bin" > "$venv/pyvenv.cfg"
+  echo "home = $runtime/bin" > "$venv/pyvenv.cfg"
   cat > "$venv/bin/python" <<END
 #!/bin/sh
 exec "$work/qemu-aarch64" -cpu "\${QEMU_CPU:-cortex-a72}" -L "$system" \\
-  -0 "$venv/bin/python" "$system/usr/bin/python$version" "\$@"
+  -0 "$venv/bin/python" "$runtime/bin/python$version" "\$@"
 END
   chmod +x "$venv/bin/python"
   cp -r "$project/.venv/lib/python$version/site-packages"/kvnode-*.dist-info "$packages"
@@ -108,6 +113,7 @@ mkdir -p "$work"
 cd "$work"
 install_compiler
 [ -d "$system" ] || unpack_system
+[ -x "$runtime/bin/python$version" ] || install_python
 [ -x qemu-aarch64 ] || unpack_qemu
 copy_source
 use_cross_compiler
@@ -117,4 +123,4 @@ install_packages
 cd "$source"
 "$python" tools/build.py
 # Compiling bytecode is slow under emulation.
-"$python" -m compileall -q -x '/test/|lib2to3' kvnode "$system/usr/lib/python$version" >/dev/null || true
+"$python" -m compileall -q -x /test/ kvnode "$runtime/lib/python$version" >/dev/null || true

@@ -23,7 +23,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.15"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -33,7 +33,7 @@ jobs:
           python: ${{ matrix.python }}
       - run: sudo env "PATH=$PATH" bash .ci/run     # a power cut needs root
 
-  # Without the set-up action, it shows that `make test` installs all that it needs.
+  # Without the set-up action, it shows that `make test` installs all that it needs but Python.
   smoke:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
@@ -41,6 +41,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: make test ARGS=--no-skips
 
   # arm64 orders memory accesses less strictly than x86-64, which matters to the memtable.
@@ -87,7 +90,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: brew install libnghttp2 etcd
       - run: pip install '.[bench,import,render,ui]' pytest
       - name: test the installed package

@@ -52,7 +52,6 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/set-up
-      # sudo also drops GOTOOLCHAIN=local, so Go downloads the version that Kubernetes needs.
       - run: sudo env "PATH=$PATH" make test-upstream
       - uses: actions/upload-artifact@v4
         if: ${{ failure() }}

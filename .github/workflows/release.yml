@@ -40,7 +40,10 @@ jobs:
           sed -i "s|^  repository: kvnode$|$line|" deploy/chart/values.yaml
           grep -xF "$line" deploy/chart/values.yaml
           helm package deploy/chart --destination dist
-      - run: pipx run build --sdist
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - run: pip install build && python -m build --sdist
       - uses: actions/upload-artifact@v4
         with:
           name: chart-and-source
@@ -68,7 +71,8 @@ jobs:
               tar -x
               apt-get update
               apt-get install -y --no-install-recommends ca-certificates make
-              make release'
+              micromamba create --yes --prefix /opt/python -c conda-forge "python=$(cat .python-version)"
+              PYTHON=/opt/python/bin/python3 make release'
       - name: test it on Debian 11 and 13
         run: >-
           sudo env "PATH=$PATH" "KVNODE_TEST_ARCHIVE=$(echo dist/*.tar.gz)"

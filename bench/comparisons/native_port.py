@@ -16,7 +16,6 @@ from dataclasses import replace
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -41,8 +40,6 @@ from tests.support.faults.zmtp_floods import EMPTY_FRAMES, ping_flood
 from tests.support.servers.curve_keys import CurveKeys
 from tests.support.servers.node import Node
 from tests.support.servers.process import open_files, peak_bytes
-
-T = TypeVar("T")
 
 LOADS = (("read", "range", 1000), ("put", "put", 1000), ("read", "range", 1))
 """The kind of a row, its workload in `kvnode bench`, and the number of requests in flight."""
@@ -88,7 +85,7 @@ def throughput(options: Options, uses_curve: bool, members: int = 1) -> Iterator
             f"--conns={min(in_flight, 9)}",
             f"--duration={options.seconds * 1000:.0f}ms",
             f"--warm-up={WARM_UP_PART * options.seconds * 1000:.0f}ms",
-            *map("{}={}".format, ("--curve-key", "--curve-server-key"), client_keys),
+            *map("{}={}".format, ("--curve-key", "--curve-server-key"), client_keys, strict=False),
         )
         run = msgspec.json.decode(output, type=Run)
         ((measurement,),) = run.cases[0].measurements.values()
@@ -116,7 +113,7 @@ def throughput(options: Options, uses_curve: bool, members: int = 1) -> Iterator
         yield Row("`put_batch`" + suffix, "keys/s", *measure(batch_rate))
 
 
-def _on_new_nodes(
+def _on_new_nodes[T](
     options: Options, rounds: int, measure: Callable[[Node], T], *flags: str
 ) -> list[list[T]]:
     """Alternates between the builds, and starts a node for each measurement."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import platform
 import re
 import subprocess
 import sys
@@ -27,9 +26,5 @@ def describe_run(other: Path | None = None, own: Path | None = None) -> str:
 
 
 def _describe_build(folder: Path, python: Path) -> str:
-    """Says who built the Python, because an unoptimised one costs a node 10% more CPU time."""
     version = subprocess.check_output([python, "--version"], text=True).strip()
-    origin = "a custom"
-    if python.resolve().parent == Path("/usr/bin"):
-        origin = f"{platform.freedesktop_os_release()['ID'].capitalize()}'s"
-    return f"{other_build.describe(folder)} on {origin} {version}"
+    return f"{other_build.describe(folder)} on {version}"

@@ -53,7 +53,7 @@ def describe(folder: Path) -> str:
         return f"the tarball {folder.name}"
     try:
         return _git(folder, "describe", "--always", "--dirty")
-    except (FileNotFoundError, subprocess.CalledProcessError):  # no Git, or no checkout
+    except FileNotFoundError, subprocess.CalledProcessError:  # no Git, or no checkout
         return "unknown"
 
 

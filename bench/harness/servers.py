@@ -21,7 +21,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -40,8 +40,6 @@ from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import Cluster, EtcdCluster
 from tests.support.servers.process import Server
 from tests.support.waiting import wait_until
-
-T = TypeVar("T")
 
 SIDES = ("baseline", "kvnode")
 KEY_SET = "pods"
@@ -228,7 +226,7 @@ def both_running(options: Options, members: int = 1, **how: Any) -> Iterator[lis
         yield sides
 
 
-def alternate(rounds: int, sides: Sequence[Any], measure: Callable[[Any], T]) -> list[list[T]]:
+def alternate[T](rounds: int, sides: Sequence[Any], measure: Callable[[Any], T]) -> list[list[T]]:
     """Measures each side once in each round. Returns a list of results for each side."""
     results: list[list[T]] = [[] for _ in sides]
     order = list(zip(sides, results, strict=True))
@@ -239,7 +237,9 @@ def alternate(rounds: int, sides: Sequence[Any], measure: Callable[[Any], T]) ->
     return results
 
 
-def run_rounds(rounds: int, sides: Sequence[Side], measure: Callable[[Side], T]) -> list[list[T]]:
+def run_rounds[T](
+    rounds: int, sides: Sequence[Side], measure: Callable[[Side], T]
+) -> list[list[T]]:
     """Like `alternate`, but only the measured side runs. The others stay paused afterwards."""
 
     def alone(side: Side) -> T:
@@ -307,7 +307,7 @@ class Pair:
         """Frees the history of earlier rows, of which the faster side has more."""
         run_rounds(1, self.sides, lambda side: side.sandbox.free_history())
 
-    def measure_both(self, measure: Callable[[Side], T]) -> list[list[T]]:
+    def measure_both[T](self, measure: Callable[[Side], T]) -> list[list[T]]:
         """Measures the sides alternately. Returns a list of results for each side."""
         return run_rounds(self.options.rounds, self.sides, measure)
 

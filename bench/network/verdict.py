@@ -73,7 +73,7 @@ def _long_outages(scenario: Scenario, etcd: Outcome, kvnode: Outcome) -> Iterato
 def _baseline(scenario: Scenario, of_etcd: Outages, service: str) -> list[float]:
     """Allows for a listed difference: only kvnode's keep-alives wait for a quorum, as reads do."""
     if service == "lease" and scenario.role == "leader":
-        return list(map(max, of_etcd["lease"], of_etcd["read"]))
+        return list(map(max, of_etcd["lease"], of_etcd["read"], strict=False))
     return of_etcd[service]
 
 

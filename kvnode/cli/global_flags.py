@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from kvnode.base.errors import CallerError, RequestError, UnavailableError, command_line_text
 from kvnode.base.text.durations import parse_duration
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from kvnode.client.client import Client
     from kvnode.client.credentials import Credentials
 
-T = TypeVar("T")
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
 _CLIENT_NAME = "kvnode-cli"
 COMMAND_SECONDS = 5.0
@@ -219,7 +218,7 @@ def _read(*names: str) -> str | None:
     try:
         with open(config_path(*names)) as file:
             return file.read()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 
@@ -236,7 +235,7 @@ def read_context(name: str) -> dict[str, str]:
     return {key: value for key, _, value in (line.partition("=") for line in text.splitlines())}
 
 
-def command_timeout(args: Args, default: T) -> float | T:
+def command_timeout[T](args: Args, default: T) -> float | T:
     """Returns --command-timeout in seconds, by etcdctl's rules. Errors: Fault."""
     text = setting(args, "command_timeout")
     try:
@@ -394,7 +393,7 @@ def connect(
     return connect_with(Client, args, only, timeout, name)
 
 
-def connect_with(
+def connect_with[T](
     make: Callable[..., T],
     args: Args,
     only: str = "",

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import TypeVar
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.base.limits import MESSAGE_BYTES_MAX
 from kvnode.cli.flags import Flag
 from kvnode.cli.output.stdio import report
-
-T = TypeVar("T")
 
 MESSAGE_LOST = "Warning: the message is not stored, because this server is not kvnode"
 _CUT = "..."
@@ -32,7 +29,7 @@ MESSAGE = Flag(
 )
 
 
-def write(message: str, send: Callable[..., T]) -> T:
+def write[T](message: str, send: Callable[..., T]) -> T:
     """Calls a client's `put` or `delete`. If the server can't store the message, it warns."""
     try:
         return send(message=message)

@@ -17,7 +17,7 @@ from functools import lru_cache, partial, wraps
 from inspect import CO_VARARGS, isasyncgenfunction, iscoroutinefunction
 from os import PathLike, fspath
 from types import FunctionType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from kvnode.base.text.times import as_time
 from kvnode.client.credentials import Credentials
@@ -33,7 +33,6 @@ from kvnode.client.misuse import FiniteStream
 from kvnode.client.results import GrantResult, LeaseStatus
 from kvnode.client.shared_docstrings import complete_help
 
-T = TypeVar("T")
 Check = Callable[[Any], Any]
 """Returns the value to use in place of an argument. Errors: TypeError, ValueError."""
 
@@ -252,7 +251,7 @@ def argument_checker(function: Any) -> Callable[[tuple[Any, ...], dict[str, Any]
     return check
 
 
-def public(target: T) -> T:
+def public[T](target: T) -> T:
     """Decorates a function, or each public method of a class. See the module's docstring."""
     if isinstance(target, type):
         for name, method in list(vars(target).items()):

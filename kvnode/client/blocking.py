@@ -13,7 +13,7 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from typing import Any, Generic, Literal, NoReturn, Self, SupportsInt, TypeVar
+from typing import Any, Literal, NoReturn, Self, SupportsInt
 
 from kvnode._core.client.forks import current_process
 from kvnode.client.arguments import public
@@ -30,10 +30,6 @@ from kvnode.client.recipes.registration import AsyncRegistration
 from kvnode.client.recipes.transaction import AsyncTransaction
 from kvnode.client.results import Event, KeyValue
 from kvnode.client.shared_docstrings import same_help
-
-T = TypeVar("T")
-Part = TypeVar("Part", bound=ClientPart)
-Resource = TypeVar("Resource", bound=AsyncResource)
 
 
 class _InnerAttribute:
@@ -54,7 +50,7 @@ def _inner_attribute(text: str) -> Any:
     return _InnerAttribute(text)
 
 
-class _Wrapper(Generic[Part]):
+class _Wrapper[Part: ClientPart]:
     """Holds the object that `create` returns on the client's thread."""
 
     def __init__(
@@ -78,7 +74,7 @@ class _Wrapper(Generic[Part]):
             "copied: connect in the other process"
         )
 
-    def _run(
+    def _run[T](
         self, work: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None
     ) -> T:
         """See `BackgroundLoop.run`."""
@@ -99,11 +95,11 @@ class _Wrapper(Generic[Part]):
             self._inner._move_to(self._inner._client._watches)
 
 
-async def _call(function: Callable[..., T], *args: Any) -> T:
+async def _call[T](function: Callable[..., T], *args: Any) -> T:
     return function(*args)
 
 
-class _OpenResource(_Wrapper[Resource]):
+class _OpenResource[Resource: AsyncResource](_Wrapper[Resource]):
     """A resource that is open from the start, and that `with` closes."""
 
     def __init__(self, *args: Any) -> None:
@@ -121,7 +117,7 @@ class _OpenResource(_Wrapper[Resource]):
         self.close()
 
 
-class _BlockingIterator(EndlessIterator, Iterator[T]):
+class _BlockingIterator[T](EndlessIterator, Iterator[T]):
     """Returns each result of `step`. Unlike a generator, it is usable after an error."""
 
     def __init__(self, owner: _Wrapper[Any], step: Callable[[], Awaitable[T]]) -> None:

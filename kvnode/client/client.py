@@ -26,7 +26,7 @@ from kvnode.client.shared_docstrings import same_help
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
     from os import PathLike
-    from typing import Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
+    from typing import Any, Concatenate, NoReturn, Self
 
     from kvnode.base.text.times import When
     from kvnode.client.blocking import (
@@ -42,9 +42,6 @@ if TYPE_CHECKING:
     from kvnode.client.messages import Data
     from kvnode.client.recipes.health_checks import Probe
 
-    P = ParamSpec("P")
-    T = TypeVar("T")
-
 
 @cache
 def _resolve_annotation(text: str, module: str) -> object:
@@ -56,7 +53,7 @@ def _resolve_annotation(text: str, module: str) -> object:
     return get_annotations(annotated, globals=vars(sys.modules[module]), eval_str=True)["return"]
 
 
-def _blocking(
+def _blocking[**P, T](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Client, P], T]:
     """Turns a coroutine method of AsyncClient into a blocking method of Client."""
@@ -69,7 +66,7 @@ def _blocking(
         work: Callable[[], Coroutine[Any, Any, T]] = partial(unchecked, *checked, **kwargs)
         return self._background.run(work)
 
-    # Since Python 3.13, unittest.mock follows __wrapped__, and would find a coroutine function.
+    # unittest.mock follows __wrapped__, and would find a coroutine function.
     # So provide what `inspect` and `typing` would have found there.
     del run.__wrapped__
     run.__signature__ = signature(unchecked)  # type: ignore[attr-defined]
@@ -80,7 +77,7 @@ def _blocking(
     return run
 
 
-def _blocking_iterator(
+def _blocking_iterator[**P, T](
     method: Callable[Concatenate[Any, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Client, P], Iterator[T]]:
     """Turns an asynchronous generator of AsyncClient into a blocking generator of Client."""
@@ -259,7 +256,7 @@ class Client:
         return Election(self._background, partial(self._async.election, name, ttl=ttl))
 
     @same_help(AsyncClient.transaction)
-    def transaction(self, function: Callable[[Transaction], T]) -> T:
+    def transaction[T](self, function: Callable[[Transaction], T]) -> T:
         from kvnode.client.blocking import Transaction
         from kvnode.client.recipes.transaction import Conflict
 

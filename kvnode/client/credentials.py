@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from os import PathLike, fspath
 from os.path import isfile
-from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, SettingError
@@ -16,7 +16,6 @@ from kvnode.client.messages import wrong_type
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-T = TypeVar("T")
 Token = Callable[[], str | Awaitable[str]]
 """A function that returns a new authentication token."""
 TLS_FIELDS = "cacert", "cert", "key", "insecure"
@@ -122,7 +121,7 @@ class Credentials(NamedTuple):
         return context
 
 
-class CredentialCache(Generic[T]):
+class CredentialCache[T]:
     """Caches the result of `load`, such as a TLS context, until the credential files change.
 
     Loading can be slow, or ask for a passphrase. Comparing the files does neither.

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.codes import Kind
@@ -130,10 +130,7 @@ class _LimitKey(NamedTuple):
     rate: int
 
 
-_Row = TypeVar("_Row", ClientLoad, KeyLoad)
-
-
-def ranked(rows: Iterable[_Row], column: str = "load") -> list[_Row]:
+def ranked[Row: (ClientLoad, KeyLoad)](rows: Iterable[Row], column: str = "load") -> list[Row]:
     """Sorts rows by a column of MODEST, the largest first.
 
     A row's "load" is the factor by which it exceeds the usual value, in its most unusual column.
@@ -232,16 +229,16 @@ def _keys(gateway: NamedFields, field: str, seconds: float) -> list[KeyLoad]:
     ]
 
 
-def _merged(rows: Iterable[_Row]) -> list[_Row]:
+def _merged[Row: (ClientLoad, KeyLoad)](rows: Iterable[Row]) -> list[Row]:
     """Adds up the rows that have the same texts."""
-    totals: dict[tuple[str, ...], _Row] = {}
+    totals: dict[tuple[str, ...], Row] = {}
     for row in rows:
         texts = tuple(value for value in vars(row).values() if isinstance(value, str))
         totals[texts] = _added(totals[texts], row) if texts in totals else row
     return list(totals.values())
 
 
-def _added(total: _Row, row: _Row) -> _Row:
+def _added[Row: (ClientLoad, KeyLoad)](total: Row, row: Row) -> Row:
     numbers = {}
     for name, value in vars(row).items():
         if name in ("watch_lag", "limited"):

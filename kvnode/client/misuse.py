@@ -50,13 +50,13 @@ class EndlessIterator:
         raise TypeError("`in` can't search changes that have no end: read them with `for`")
 
 
-class FiniteStream(AsyncGenerator[Any, None]):
+class FiniteStream(AsyncGenerator[Any]):
     """Raises CallerError if a generator is read again after an error or a cancelled wait.
 
     The generator itself would simply end, so half a snapshot would look like a whole one.
     """
 
-    def __init__(self, parts: AsyncGenerator[Any, None]) -> None:
+    def __init__(self, parts: AsyncGenerator[Any]) -> None:
         self._parts = parts
         self._is_interrupted = False
 

@@ -207,7 +207,7 @@ class Config(OptionValues):
                 backups=option_parsers.parse_natural(raw.get("maxbackups", 0)),
                 local_time=parse_flag(raw.get("localtime", False)),
             )
-        except (ValueError, AttributeError):
+        except ValueError, AttributeError:
             raise ConfigError(
                 f"--log-rotation-config-json '{text}': must be a JSON object such as "
                 '{"maxsize": 100, "maxage": 30, "maxbackups": 5}'

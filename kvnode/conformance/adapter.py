@@ -97,7 +97,7 @@ class Adapter:
                 reply = json.loads(line)
                 self.replies[reply["id"]].append(reply)
                 self.transcript.add("reply", _text(line))
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             raise Violation(Rule.ADAPTER, expected, _text(line)) from None
 
     async def _read_log(self, log: asyncio.StreamReader) -> None:

@@ -14,7 +14,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import cached_property, partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, RequestError
@@ -33,7 +33,6 @@ from kvnode.pipeline.store_reader import StoreReader
 
 _KEYS_PER_LEASE = 5
 _VALUE_BYTES = 100
-T = TypeVar("T")
 
 
 class _Lease(NamedTuple):
@@ -154,7 +153,7 @@ class _LeaseReader:
         return keys_by_lease
 
 
-def unless_denied(request: Callable[[], T]) -> T | None:
+def unless_denied[T](request: Callable[[], T]) -> T | None:
     """Returns None if the user lacks the permission."""
     try:
         return request()

@@ -89,7 +89,7 @@ def maybe_fetch_metrics(url: str, credentials: Credentials, timeout: float) -> M
     names = *_HANDLED, _LATENCY, _BACKUP_AGE, _QUOTA, _VERSION
     try:
         return parse_metrics(read_metrics(url, credentials, timeout, *names), time.monotonic())
-    except (OSError, ValueError, CallerError):
+    except OSError, ValueError, CallerError:
         return None
 
 

@@ -279,7 +279,7 @@ def check_record(kind: type[authpb.User | authpb.Role], name: bytes, record: byt
     try:
         name.decode()
         message = kind.FromString(record)
-    except (DecodeError, UnicodeDecodeError):
+    except DecodeError, UnicodeDecodeError:
         raise CorruptionError(f"the {noun} {name[:80]!r} is malformed or not UTF-8") from None
     if isinstance(message, authpb.User):
         message.ClearField("options")  # stored as the client sent them, so they may have any field

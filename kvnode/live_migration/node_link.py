@@ -65,7 +65,7 @@ def ask_node(directory: MigrationDirectory) -> str:
             sock.connect(short_path(fd))
             version, problem, quota, _ = answer.read(_ANSWER_BYTES_MAX).decode().split("\n")
         quota_bytes = int(quota)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return "the waiting node does not answer. Read its log, and restart it"
     if version != __version__:
         return f"the waiting node is kvnode {version}, but this is {__version__}"

@@ -108,7 +108,7 @@ def _may_have_writes(directory: MigrationDirectory) -> bool:
     disk = RealDisk()
     try:
         scan = scan_log(disk, directory.node.wal, last_of_etcd)
-    except (DiskError, OSError):  # The node has discarded its first entries, or is writing.
+    except DiskError, OSError:  # The node has discarded its first entries, or is writing.
         return True
     close_segments(disk, scan.segments)
     return scan.table.last > last_of_etcd

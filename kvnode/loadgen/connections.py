@@ -52,7 +52,7 @@ def reserve_descriptors(target: Target, count: int) -> None:
     if soft != resource.RLIM_INFINITY and needed > soft:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (needed, hard))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             raise SettingError(
                 f"{count:,} connections need {needed:,} open files: use fewer "
                 "`conns`, or raise `ulimit -n`"

@@ -5,11 +5,9 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Collection
-from typing import AnyStr, TypeVar
+from typing import AnyStr
 
 from kvnode.pipeline.errors import OptionError, PipelineError
-
-T = TypeVar("T")
 
 _WILDCARDS_MAX = 3  # matching a path takes its length to this power
 _PATTERNS_MAX = 500
@@ -26,7 +24,9 @@ def check_size(patterns: Collection[str], option: str) -> None:
         raise OptionError(f"a pattern to {option} may have at most {_WILDCARDS_MAX} wildcards")
 
 
-def with_time_limit(match: Callable[[AnyStr], T], what: str) -> Callable[[AnyStr], T]:
+def with_time_limit[AnyStr: (bytes, str), T](
+    match: Callable[[AnyStr], T], what: str
+) -> Callable[[AnyStr], T]:
     """Makes `match` raise PipelineError once its calls are too slow. `what` names the patterns."""
     seconds_left = _MATCHING_SECONDS
 

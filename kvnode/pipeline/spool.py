@@ -15,18 +15,16 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from operator import attrgetter
 from tempfile import SpooledTemporaryFile
-from typing import Generic, TypeVar
 
 import msgspec
 
 from kvnode.base.files.folders import temporary_folder
 from kvnode.base.limits import PIPELINE_PAGE_BYTES, PIPELINE_SPOOL_BYTES
 
-T = TypeVar("T")
 key_of = attrgetter("key")
 
 
-class Spool(Generic[T]):
+class Spool[T]:
     """Items in order, stored in pages of bounded size. It can be read many times."""
 
     def __init__(self, page_type: type[list[T]]) -> None:
@@ -80,7 +78,7 @@ class Spool(Generic[T]):
         return chain.from_iterable(self.pages())
 
 
-def merge_runs(runs: list[Iterator[list[T]]]) -> Iterator[list[T]]:
+def merge_runs[T](runs: list[Iterator[list[T]]]) -> Iterator[list[T]]:
     """Cuts sorted runs of unique keys into batches. A batch has smaller keys than the next one.
 
     Unlike heapq.merge, it moves slices, so that no Python code runs for each record.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import chain
-from typing import Generic, TypeVar
+from typing import Final
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
@@ -20,9 +20,6 @@ from kvnode.client.reads.pages import Pager
 from kvnode.client.results import KeyValue, RangeResult
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when
 from kvnode.pipeline.recorded_past import Excerpt, RecordedPast
-
-_Store = TypeVar("_Store", bound=Client | Excerpt, covariant=True)
-T = TypeVar("T")
 
 _ATTEMPTS = 10
 
@@ -47,7 +44,7 @@ def open_reader(store: Client | RecordedPast, prefix: bytes, when: When) -> AnyR
     return StoreReader(store, when)
 
 
-def despite_compactions(read: Callable[[], T]) -> T:
+def despite_compactions[T](read: Callable[[], T]) -> T:
     """Calls `read`, which starts at the newest revision, until no compaction interrupts it.
 
     Errors: PipelineError after ten attempts, and those of `read`.
@@ -61,7 +58,7 @@ def despite_compactions(read: Callable[[], T]) -> T:
     )
 
 
-class StoreReader(Generic[_Store]):
+class StoreReader[Store: Client | Excerpt]:
     """All its reads see `revision`, which may be a time. If it is 0, the first read sets it.
 
     After the first read, threads may share it.
@@ -69,7 +66,7 @@ class StoreReader(Generic[_Store]):
 
     def __init__(
         self,
-        client: _Store,
+        client: Store,
         revision: When = 0,
         keys_only: bool = False,
         serializable: bool = False,
@@ -82,7 +79,7 @@ class StoreReader(Generic[_Store]):
             raise OptionError(f"there is no revision {revision}: revisions start at 1")
         self.revision = revision
         self.cluster_id = 0  # set by the first read
-        self.client: _Store = client
+        self.client: Final[Store] = client
         self._keys_only = keys_only
         self._serializable = serializable
         self._stamps = stamps

@@ -1,8 +1,8 @@
 """Builds deploy/Containerfile and runs it with Podman, without a registry or a Docker engine.
 
-debootstrap makes the base image. Images stay in a store of their own in the cache, so a second run
-repeats only the steps whose inputs have changed. Containers run in a private network namespace,
-which also holds the bridges and the published ports.
+debootstrap and the release tarball's Python make the base image. Images stay in a store of their
+own in the cache, so a second run repeats only the steps whose inputs have changed. Containers run
+in a private network namespace, which also holds the bridges and the published ports.
 """
 
 from __future__ import annotations
@@ -19,13 +19,15 @@ from urllib.request import urlopen
 from tests.support.servers.process import Server
 from tests.support.servers.programs import CACHE, program
 from tests.support.waiting import wait_until
+from tools.release import runtime
 
 ROOT = Path(__file__).resolve().parents[2]
 STORE = CACHE / "containers"
 SUITE = "trixie"
 ARCHIVED_SUITES = ("bullseye",)
 ARCHIVE = "https://archive.debian.org/debian"
-BASE = f"localhost/debian:{SUITE}"
+BASE = f"localhost/python:{runtime.PYTHON_VERSION}-{SUITE}"
+BASE_PYTHON = Path("/opt/python")
 IMAGE = "localhost/kvnode"
 SECONDS_MAX = 120
 BUILD_SECONDS_MAX = 3600
@@ -141,10 +143,12 @@ def _mirror_of(suite: str) -> list[str]:
 def _make_base() -> None:
     with tempfile.TemporaryDirectory(dir=STORE) as folder:
         archive = Path(folder, "root.tar")
-        run("tar", "-cf", archive, "-C", bare_system(), ".")
-        run(
-            "podman", "import", "--change=ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin", archive, BASE
-        )
+        python = BASE_PYTHON.relative_to("/")
+        runtime.install(folder / python, BASE_PYTHON)
+        (folder / python / "ssl/cert.pem").symlink_to("/etc/ssl/certs/ca-certificates.crt")
+        run("tar", "-cf", archive, "-C", bare_system(), ".", "-C", folder, python)
+        path = f"/usr/local/bin:{BASE_PYTHON}/bin:/usr/sbin:/usr/bin"
+        run("podman", "import", f"--change=ENV PATH={path}", archive, BASE)
 
 
 class Host:

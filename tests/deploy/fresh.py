@@ -25,6 +25,8 @@ from tests.deploy.containers import bare_system, run
 from tests.support.paths import ROOT
 from tests.support.servers.programs import CACHE, program
 
+SUITE = "forky"
+"""The first Debian whose own Python is new enough."""
 CLONE = "/home/user/my projects/kvnode"
 LISTING = "copied-files"
 CERTIFICATES = "/etc/ssl/certs/ca-certificates.crt"
@@ -54,7 +56,7 @@ class System:
 
     def create(self) -> None:
         """Copies the bare system, and adds the user."""
-        run("cp", "--archive", "--no-target-directory", bare_system(), self.root)
+        run("cp", "--archive", "--no-target-directory", bare_system(SUITE), self.root)
         (self.root / LISTING).touch()
         self.run(
             "apt-get -qq update\n"

@@ -115,7 +115,7 @@ def outcome(server: Etcd | Node, flags: dict[str, list[str]]) -> set[tuple[str, 
         add_learner()
         listeners = ((address, PORTS[flag]) for address in ADDRESSES for flag in LISTEN)
         return {listener for listener in listeners if accepts(*listener)}
-    except (RuntimeError, RequestError):
+    except RuntimeError, RequestError:
         return None
     finally:
         server.kill()

@@ -25,8 +25,6 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from tests.support.files.tarballs import unpack
-
 HERE = Path(__file__).resolve().parent
 BUILT = HERE.parents[1] / "build" / "clients"
 BINDINGS = HERE.parents[1] / "bindings"
@@ -186,7 +184,7 @@ def python_source(name: str, version: str, interpreter: Path) -> Path:
             HERE,
         )
         archive = next(folder.glob("*.tar.gz"))
-        unpack(archive, folder)
+        shutil.unpack_archive(archive, folder)
 
     return cached(f"src-{name}", HERE / "python", version, make, (f"{name}.txt",)) / (
         f"{name}-{version}"

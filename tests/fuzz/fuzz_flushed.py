@@ -10,6 +10,6 @@ def fuzz(data: bytes) -> None:
     """Decoding either refuses the bytes, or gives a value that encodes to the same bytes."""
     try:
         flushed = FlushPosition.decode(data)
-    except (ConfigError, CorruptionError, NewerFormatError):
+    except ConfigError, CorruptionError, NewerFormatError:
         return
     assert flushed.encode() == data

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-class _Sorter:
+class _Sorter[T]:
     def __init__(self, items: list[T], less: Callable[[T, T], bool]) -> None:
         self.d = items
         self._less = less
@@ -139,7 +136,7 @@ class _Sorter:
                 b = middle
 
 
-def go_sorted(items: list[T], key: Callable[[T], object], descending: bool = False) -> list[T]:
+def go_sorted[T](items: list[T], key: Callable[[T], object], descending: bool = False) -> list[T]:
     """Returns the items as sort.Sort orders them, with sort.Reverse if `descending`."""
     if descending:
         sorter = _Sorter(list(items), lambda x, y: key(y) < key(x))  # type: ignore[operator]

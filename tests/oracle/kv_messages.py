@@ -370,7 +370,7 @@ def decode_publication(data: bytes) -> Fields:
             refuse_if(len(request["message"]) > MESSAGE_BYTES_MAX, Code.MESSAGE_TOO_LONG)
             request["message"].decode()
             at = end
-    except (Malformed, UnicodeDecodeError):
+    except Malformed, UnicodeDecodeError:
         raise Refused(Code.MALFORMED) from None
     return request
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -27,7 +28,6 @@ from tests.releases.saved import (
 )
 from tests.releases.stored import checksum_of
 from tests.support.files.other_lmdb import convert_databases
-from tests.support.files.tarballs import unpack
 
 FROZEN = {
     "0.8": "d2101e5d80f06a7454dce8f83896c9e569d3e968b2d75fc75ecf164b756b5ade",
@@ -51,7 +51,7 @@ def saved(
     """A function that unpacks one kind into the working directory, and returns its contents."""
 
     def unpack_kind(kind: str) -> dict[str, Any]:
-        unpack(SAVED / request.param / f"{kind}.tar.xz", tmp_path)
+        shutil.unpack_archive(SAVED / request.param / f"{kind}.tar.xz", tmp_path)
         convert_databases(tmp_path)
         return json.loads((tmp_path / "contents.json").read_text())
 

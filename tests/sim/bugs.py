@@ -621,7 +621,7 @@ def catch(bug: Callable[[Patch], None], seeds: int = SEEDS_MAX) -> tuple[int, st
         for seed in range(seeds):
             try:
                 Simulation(seed, **OPTIONS.get(bug, {})).run()
-            except (AttributeError, NameError, TypeError):
+            except AttributeError, NameError, TypeError:
                 raise  # the patch no longer fits the code, which is not a catch
             except Exception as error:
                 text = str(error).splitlines()[0] if str(error) else ""

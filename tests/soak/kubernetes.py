@@ -49,7 +49,7 @@ def send(http: HTTPSConnection, method: str, path: str, body: object = None) -> 
         )
         response = http.getresponse()
         data = response.read()
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         http.close()
         return None
     assert response.status not in (

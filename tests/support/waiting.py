@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
-T = TypeVar("T")
 SECONDS_MAX = 120.0  # long enough for a busy machine
 PAUSE_SECONDS = 0.01
 
 
-def wait_until(
+def wait_until[T](
     condition: Callable[[], T],
     what: str = "the condition",
     seconds: float = SECONDS_MAX,

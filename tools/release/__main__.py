@@ -43,8 +43,8 @@ BUILT_IN_PREFIX = Path("/nonexistent")
 UNUSED = {
     ".": "compiler_compat conda-meta etc include man share ssl *-linux-gnu",
     "lib": "*.a cmake pkgconfig python3.1",
-    STANDARD_LIBRARY: "config-* curses ensurepip idlelib lib2to3 test tkinter turtledemo",
-    f"{STANDARD_LIBRARY}/lib-dynload": "_crypt.* _curses* _test* _tkinter.* nis.* readline.*",
+    STANDARD_LIBRARY: "config-* curses ensurepip idlelib test tkinter turtledemo",
+    f"{STANDARD_LIBRARY}/lib-dynload": "_curses* _test* _tkinter.* readline.*",
     SITE_PACKAGES: ".lock bin share kvnode-*/direct_url.json kvnode-*/uv_cache.json "
     "numpy/**/tests plotly/labextension plotly/package_data/widgetbundle.js",
 }

@@ -4,7 +4,6 @@ These packages declare them nowhere, so the libraries themselves are asked for t
 """
 
 import ctypes
-import decimal
 import json
 from pathlib import Path
 
@@ -14,7 +13,6 @@ import plotly.offline
 import uvloop.loop
 import yaml._yaml
 import zmq
-from backports import zstd
 
 
 def sodium_version() -> str:
@@ -29,14 +27,12 @@ uv_version = ".".join(map(str, uvloop.loop.libuv_get_version().to_bytes(3)))
 
 # The package, the library, its version if it tells one, and its licence.
 EMBEDDED = [
-    ("backports-zstd", "zstd", zstd.zstd_version, "BSD-3-Clause"),
     ("cffi", "libffi", "", "MIT"),
     ("lmdb", "lmdb", ".".join(map(str, lmdb.version())), "OLDAP-2.8"),
     ("numpy", "libgfortran", "", "GPL-3.0-or-later WITH GCC-exception-3.1"),
     ("numpy", "libquadmath", "", "LGPL-2.1-or-later"),
     ("numpy", "openblas", blas_version, "BSD-3-Clause"),
     ("plotly", "plotly.js", plotly.offline.get_plotlyjs_version(), "MIT"),
-    ("python", "mpdecimal", decimal.__libmpdec_version__, "BSD-2-Clause"),
     ("pyyaml", "libyaml", yaml._yaml.get_version_string(), "MIT"),
     ("pyzmq", "libsodium", sodium_version(), "ISC"),
     ("pyzmq", "libzmq", zmq.zmq_version(), "MPL-2.0"),

@@ -13,7 +13,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-PYTHON_VERSION = "3.11"
+PYTHON_VERSION = "3.14"
 OPENSSL_SERIES = "3.5"
 """A series with long-term support. docs/internals/releasing.md says when that ends."""
 STANDARD_LIBRARY = f"lib/python{PYTHON_VERSION}"
@@ -25,8 +25,8 @@ PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 # libgcc comes from the server, because it must fit that server's libstdc++. Python's other
 # dependencies serve modules that kvnode doesn't use, such as readline.
 PACKAGES = (
-    "bzip2", "libexpat", "libffi", "liblzma", "libsqlite", "libuuid", "libzlib",
-    "openssl", "python",
+    "bzip2", "libexpat", "libffi", "liblzma", "libmpdec", "libsqlite", "libuuid", "libzlib",
+    "openssl", "python", "zstd",
 )  # fmt: skip
 
 

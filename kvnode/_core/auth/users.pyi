@@ -1,10 +1,8 @@
 from collections.abc import Callable
-from typing import TypeVar
 
 from kvnode._core.auth.records import AuthTree
 
 _Message = list[tuple[int, int | bytes]]
-_Value = TypeVar("_Value", int, bytes)
 
 TOKENS_PER_USER_MAX: int
 RULES: dict[int, Callable[[AuthChange, _Message], None]]
@@ -12,7 +10,7 @@ RULES: dict[int, Callable[[AuthChange, _Message], None]]
 class AuthRefusal(Exception): ...
 
 def token_last_used(record: bytes) -> int: ...
-def value_of(message: _Message, field: int, default: _Value = ...) -> _Value: ...
+def value_of[Value: (int, bytes)](message: _Message, field: int, default: Value = ...) -> Value: ...
 def parse(message: bytes) -> _Message: ...
 def key_range(permission: bytes) -> tuple[bytes, bytes]: ...
 

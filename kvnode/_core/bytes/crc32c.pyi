@@ -1,3 +1,3 @@
-from typing_extensions import Buffer
+from collections.abc import Buffer
 
 def crc32c(data: Buffer, crc: int = 0) -> int: ...

@@ -1,6 +1,5 @@
+from collections.abc import Buffer
 from typing import Final
-
-from typing_extensions import Buffer
 
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.write_scheduler import WriteScheduler

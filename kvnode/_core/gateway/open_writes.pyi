@@ -1,6 +1,5 @@
+from collections.abc import Buffer
 from typing import Final
-
-from typing_extensions import Buffer
 
 from kvnode._core.gateway.compaction_waiters import CompactionWaiters
 from kvnode._core.gateway.responses import ResponseWriter, ResponseWriters

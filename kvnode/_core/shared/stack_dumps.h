@@ -98,8 +98,6 @@ static void kv_print_native_stack(void) {
   _Unwind_Backtrace(kv_print_frame, &printed);
 }
 
-/* Before 3.14, Python may publish a frame that is not complete, and reading it faults. faulthandler
- * stays locked after that, so this process's later dumps have only the native stack. */
 static void kv_print_python_stack(void) { kv_faulthandler(SIGUSR2); }
 
 /* A stack may be corrupt or half built. A fault in `print_stack` ends only that call. */

@@ -1,6 +1,5 @@
+from collections.abc import Buffer
 from typing import Final, NamedTuple
-
-from typing_extensions import Buffer
 
 HEADER_BYTES: int
 BLOCK_BYTES: int

@@ -1,6 +1,5 @@
+from collections.abc import Buffer
 from typing import Final
-
-from typing_extensions import Buffer
 
 class LogWriter:
     error: Final[tuple[int, str] | None]

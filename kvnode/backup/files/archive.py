@@ -218,7 +218,7 @@ class Archive:
                     backups.append(_unreadable(LostBackup, name))
             except ColdStorageError:
                 backups.append(_unreadable(ColdBackup, name))
-            except (ValueError, TypeError, KeyError, RecursionError):
+            except ValueError, TypeError, KeyError, RecursionError:
                 backups.append(_unreadable(Backup, name))
         return sorted(backups, key=lambda backup: backup.number)
 
@@ -296,7 +296,7 @@ class Archive:
             part, stored = self.files.pack(f"{len(parts):05}", data)
             try:
                 self.storage.copy(f"{known[part]}/{part}", f"{name}/{part}")
-            except (KeyError, FileNotFoundError, RefusedError):
+            except KeyError, FileNotFoundError, RefusedError:
                 self.storage.write(f"{name}/{part}", stored)
             parts.append(part)
             progress("storing", file.tell(), size)

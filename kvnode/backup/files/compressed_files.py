@@ -17,18 +17,13 @@ from __future__ import annotations
 
 import hashlib
 import struct
-import sys
 from collections.abc import Iterator
+from compression import zstd
 
 from kvnode.backup.files.encryption import AgeKeys
 from kvnode.backup.files.storage import Storage
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import MIB
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 SUFFIX = r"-[0-9a-f]{64}\.zst(?:\.age)?"
 """A regular expression for what follows the stem in a file's name."""

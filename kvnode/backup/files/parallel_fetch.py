@@ -5,21 +5,19 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import TypeVar
 
 AHEAD = 8
 
-_Item = TypeVar("_Item")
-_Fetched = TypeVar("_Fetched")
 
-
-def fetch_ahead(fetch: Callable[[_Item], _Fetched], items: Iterable[_Item]) -> Iterator[_Fetched]:
+def fetch_ahead[Item, Fetched](
+    fetch: Callable[[Item], Fetched], items: Iterable[Item]
+) -> Iterator[Fetched]:
     """Like `map`, but works on up to AHEAD items at once.
 
     It begins with one, because the caller may want only the first.
     """
     with ThreadPoolExecutor(AHEAD) as pool:
-        started: deque[Future[_Fetched]] = deque()
+        started: deque[Future[Fetched]] = deque()
         at_once = 1
         for item in items:
             started.append(pool.submit(fetch, item))

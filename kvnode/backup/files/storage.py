@@ -19,7 +19,7 @@ import os
 import re
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, suppress
 from datetime import timedelta
 from functools import cache, partial
 from itertools import chain
@@ -98,23 +98,14 @@ def open_storage(location: str, warn: _Warn = _log.warning) -> Storage:
 
 
 class Folder:
-    """A local folder.
-
-    The name of a file is never parsed by pathlib. That interns it, and Python 3.12.3 keeps interned
-    strings forever (CPython's bug 121780). An archiver has a new name every second.
-    """
+    """A local folder."""
 
     def __init__(self, path: str) -> None:
         self.location = os.path.abspath(path)
         self.root = Path(path)
 
-    @contextmanager
-    def _locate(self, name: str, make_folders: bool = False) -> Iterator[Location]:
-        folder, _, file = name.rpartition("/")
-        # Only the folder goes through pathlib, with a placeholder for the name (see above).
-        any_file = self.root / folder / "*"
-        with locate(any_file, follow_last=False, make_folders=make_folders) as location:
-            yield location.beside(file)
+    def _locate(self, name: str, make_folders: bool = False) -> AbstractContextManager[Location]:
+        return locate(self.root / name, follow_last=False, make_folders=make_folders)
 
     def write(self, name: str, data: bytes) -> None:
         with (
@@ -124,8 +115,7 @@ class Folder:
             file.write(data)
 
     def read(self, name: str) -> bytes:
-        with open(f"{self.root}/{name}", "rb") as file:
-            return file.read()
+        return (self.root / name).read_bytes()
 
     def copy(self, name: str, new: str) -> None:
         self.write(new, self.read(name))

@@ -208,7 +208,7 @@ def _finish(args: Args) -> None:
         else:
             try:
                 _decide(args, directory, client)
-            except (KvnodeError, OSError):  # Another run may have decided, and stopped etcd.
+            except KvnodeError, OSError:  # Another run may have decided, and stopped etcd.
                 if not read_status(directory).may_have_go:
                     raise
                 _require_go(directory)

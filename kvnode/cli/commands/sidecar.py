@@ -13,7 +13,7 @@ import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from kvnode.base.errors import CallerError, UnavailableError
 from kvnode.cli.fault import EXIT_ARGS, DiscoveryError, Fault, hint_for
@@ -39,8 +39,6 @@ from kvnode.client.recipes.shell_command import reap_orphans
 from kvnode.sidecar.key_feed import KeyFeed
 from kvnode.sidecar.prefixes import read_prefixes, require_keys
 from kvnode.sidecar.variables import check_size, layered_variables, name_change_warnings
-
-T = TypeVar("T")
 
 # A shell uses the same two statuses.
 EXIT_CANNOT_RUN = 126
@@ -195,7 +193,7 @@ def _client_factory(args: Args) -> Callable[[], Awaitable[AsyncClient]]:
     return lambda: in_thread(lambda: connect_with(AsyncClient, args))
 
 
-async def _outlast_outage(attempt: Callable[[], Awaitable[T]]) -> T:
+async def _outlast_outage[T](attempt: Callable[[], Awaitable[T]]) -> T:
     """Repeats `attempt` until an outage ends. A refusal, such as a wrong password, is raised."""
     last_error = ""
     while True:

@@ -22,8 +22,12 @@ def draw(head: Sequence[str], rows: list[list[str]]) -> str:
     def centred(cell: str, width: int) -> str:
         return (" " * ((width - len(cell)) // 2) + cell).ljust(width)
 
-    lines = [rule("┌", "┬", "┐"), line([*map(centred, heads, widths)]), rule("├", "┼", "┤")]
-    lines += [line([*map(str.rjust, row, widths)]) for row in rows]
+    lines = [
+        rule("┌", "┬", "┐"),
+        line([*map(centred, heads, widths, strict=True)]),
+        rule("├", "┼", "┤"),
+    ]
+    lines += [line([*map(str.rjust, row, widths, strict=True)]) for row in rows]
     return "\n".join([*lines, rule("└", "┴", "┘")])
 
 

@@ -35,7 +35,7 @@ def changed_fields(old: bytes, new: bytes) -> list[tuple[str, str]]:
         return []
     try:
         lines = list(islice(_lines(b"", _parts(_parse(old), _parse(new))), _LINES_MAX + 1))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     return lines if len(lines) <= _LINES_MAX else []
 

@@ -25,15 +25,13 @@ from functools import partial
 from itertools import count
 from sys import is_finalizing
 from threading import get_ident
-from typing import Any, BinaryIO, Generic, TypeVar
+from typing import Any, BinaryIO
 
 from kvnode._core.client.forks import current_process
 from kvnode.base.errors import CallerError, UncertainError
 from kvnode.client.concurrency import threads
 from kvnode.client.concurrency.threads import Job
 from kvnode.client.links.link import CLOSED
-
-T = TypeVar("T")
 
 WAIT_STEP_SECONDS = 0.25
 """A signal that arrives just before a wait does not end it. Its handler runs after this long."""
@@ -77,7 +75,7 @@ class LoopThread:
         try:
             if self._writer is not None:
                 self._writer.write(b"\0")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             if not self.stopped:
                 raise
 
@@ -129,7 +127,7 @@ class LoopThread:
             self.inbox.popleft()()
 
 
-class PendingCall(Generic[T]):
+class PendingCall[T]:
     """A call that may still be running. One thread waits for it."""
 
     __slots__ = ("_outcome", "_thread", "_wakeups")
@@ -214,7 +212,7 @@ class BackgroundLoop:
         self._finalizer = weakref.finalize(self, _stop_forgotten, name, self._threads)
         self._finalizer.atexit = False  # the program's exit handlers may still use the client
 
-    def run(
+    def run[T](
         self, work: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None
     ) -> T:
         """Awaits `work()` on the loop and returns its result.

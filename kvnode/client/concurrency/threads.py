@@ -14,11 +14,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from kvnode.client.concurrency.futures import reject, resolve
 
-T = TypeVar("T")
 Job = Callable[[], object]
 Wait = Callable[[float], object]
 """Waits for at most this many seconds."""
@@ -92,7 +91,7 @@ job_starter: ContextVar[Callable[[Job], object]] = ContextVar("job_starter", def
 """How the running loop starts code that may block, such as the program's callbacks."""
 
 
-async def in_thread(function: Callable[[], T]) -> T:
+async def in_thread[T](function: Callable[[], T]) -> T:
     """Like `asyncio.to_thread`, which stops working when the main thread has ended."""
     loop = asyncio.get_running_loop()
     done: asyncio.Future[T] = loop.create_future()

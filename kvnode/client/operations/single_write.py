@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 from kvnode._core.codec.messages import encode_put
 from kvnode.base.codes import Code, Kind
@@ -30,8 +30,6 @@ from kvnode.client.links.link import Link, conditions_held
 from kvnode.client.messages import RangeGuard
 from kvnode.client.operations.leases import grant_new_lease
 from kvnode.client.results import DeleteResult, Header, PutResult, RangeResult, TxnResult
-
-T = TypeVar("T")
 
 ATTEMPTS = 6
 _WITHOUT = "leave out the message"
@@ -219,7 +217,7 @@ class SingleWrite:
         return cast(Header, (await self._request(Kind.PUBLISH, body)).header)
 
 
-async def _until_unchanged(attempt: Callable[[], Awaitable[T]]) -> T:
+async def _until_unchanged[T](attempt: Callable[[], Awaitable[T]]) -> T:
     """Repeats a read and its Publish after a conflict."""
     for _ in range(ATTEMPTS):
         try:

@@ -391,7 +391,7 @@ class AsyncElection(ClientPart, WithoutTruth):
         leader, _ = await self._read_leader()
         return leader
 
-    def observe(self) -> AsyncGenerator[KeyValue | None, None]:
+    def observe(self) -> AsyncGenerator[KeyValue | None]:
         """Yields the result of `leader`, now and after each change.
 
         After an error or a cancelled wait, such as a timeout, it can be read again.
@@ -419,7 +419,7 @@ class AsyncElection(ClientPart, WithoutTruth):
         return leader, response.revision
 
 
-class _LeaderChanges(AsyncGenerator[KeyValue | None, None]):
+class _LeaderChanges(AsyncGenerator[KeyValue | None]):
     """An election's leaders. A generator function would end for good when a wait is cancelled."""
 
     def __init__(self, election: AsyncElection) -> None:

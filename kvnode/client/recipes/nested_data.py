@@ -103,7 +103,7 @@ def is_json(value: bytes) -> bool:
     try:
         tree = json.loads(value.decode(), parse_int=_NumberText, parse_float=_NumberText)
         _compact_json(tree, _EXACT_DEPTH_MAX).encode()  # refuses NaN, and half of a surrogate pair
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-import sys
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
@@ -47,18 +46,6 @@ class TlsError(OSError):
 
 class CertificateError(TlsError):
     """This side refuses the other side's certificate."""
-
-
-def _chains_of(tls: ssl.SSLObject) -> tuple[list[bytes], list[bytes]]:
-    """Returns the chain that the other side has sent, and the verified one, in DER."""
-    if sys.version_info >= (3, 13):
-        return tls.get_unverified_chain(), tls.get_verified_chain()
-    inner = tls._sslobj  # type: ignore[attr-defined]
-    sent, verified = (
-        [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in chain or ()]
-        for chain in (inner.get_unverified_chain(), inner.get_verified_chain())
-    )
-    return sent, verified
 
 
 class HandshakeThreads:
@@ -213,7 +200,7 @@ class TlsHandshake:
             return
         if self.tls.session_reused:  # net/tls/contexts should have made that impossible
             raise CertificateError("it resumed a session instead of sending its certificate")
-        sent, verified = _chains_of(self.tls)
+        sent, verified = self.tls.get_unverified_chain(), self.tls.get_verified_chain()
         try:
             self.sent = [x509.load_der_x509_certificate(der) for der in sent]
             self.path = [x509.load_der_x509_certificate(der) for der in verified]

@@ -80,7 +80,7 @@ def by_content(data: str) -> str | None:
             items = msgspec.json.decode(data, type=list[_Fields])
             return "consul" if items and {"key", "flags", "value"} <= items[0].keys() else None
         fields = msgspec.json.decode(data, type=_Fields)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None
     if not fields.keys() <= {"header", "kvs", "more", "count"}:
         return None

@@ -36,7 +36,7 @@ class _Dumper(yaml.CSafeDumper):
     def represent_literal(self, literal: _Unquoted) -> yaml.Node:
         text = str(literal)
         as_unquoted = (True, False)  # PyYAML's pair: without quotes, with quotes
-        tag = self.resolve(yaml.ScalarNode, text, as_unquoted)  # type: ignore[no-untyped-call]
+        tag = self.resolve(yaml.ScalarNode, text, as_unquoted)
         return self.represent_scalar(tag, text)
 
     def represent_number(self, number: _Number) -> yaml.Node:

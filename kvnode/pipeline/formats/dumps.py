@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import TypeVar
 
 import msgspec
 
 from kvnode.pipeline.formats.json_files import places_of
 from kvnode.pipeline.formats.reading import FormatError, Row, name_cause
-
-T = TypeVar("T")
 
 
 class _ConsulEntry(msgspec.Struct):
@@ -59,7 +56,7 @@ def read_etcdctl(text: str) -> Iterator[Row | FormatError]:
             yield error
 
 
-def _decode(text: str, kind: type[T], expected: str, line: int = 1) -> T:
+def _decode[T](text: str, kind: type[T], expected: str, line: int = 1) -> T:
     try:
         return msgspec.json.decode(text, type=kind, strict=False)
     except (msgspec.DecodeError, RecursionError) as error:

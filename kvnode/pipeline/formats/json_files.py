@@ -91,7 +91,7 @@ def parse(source: Input) -> Parsed:
 def _explain(text: str, error: json.JSONDecodeError) -> tuple[int, str]:
     """Returns the line and the cause of a syntax error."""
     rest = text[error.pos :]
-    before = text[: error.pos + rest.startswith(",")].rstrip()  # Python 3.13 points at the comma
+    before = text[: error.pos + rest.startswith(",")].rstrip()  # the error points at the comma
     if re.match(r",\s*[\]}]", text[len(before) - 1 :]):
         return line_at(text, len(before)), "not JSON: trailing comma; remove it"
     reason = name_cause(rest, error.msg if text.strip() else "the file is empty")

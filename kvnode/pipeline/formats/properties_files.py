@@ -51,7 +51,7 @@ def parse(source: Input) -> Parsed:
                 if isinstance(element, javaproperties.KeyValue):
                     element.key.encode()  # refuses half of a surrogate pair
                     parsed.put(entries, element.key, Node(STRING, element.value, source.file, line))
-            except (javaproperties.InvalidUEscapeError, UnicodeEncodeError):
+            except javaproperties.InvalidUEscapeError, UnicodeEncodeError:
                 reason = "invalid \\u escape; write a backslash as \\\\"
                 parsed.invalid.append(FormatError(line, reason, logical))
         if entries or is_spring:  # an empty document has a number too

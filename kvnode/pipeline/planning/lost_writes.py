@@ -40,7 +40,7 @@ def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
                 if is_the_write(event.kv.mod_revision):
                     return event.kv.mod_revision
         return 0
-    except (CompactedError, PipelineError):
+    except CompactedError, PipelineError:
         stored = read(revision=0)  # the current state
     # Without the history, only the keys that nobody has changed since can tell. A key that still
     # has its compared revision proves that the write was not executed. A key that is still absent

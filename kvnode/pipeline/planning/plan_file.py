@@ -114,7 +114,7 @@ def read_plan(path: PathName) -> tuple[Target, ReviewedState]:
                 )
             head = msgspec.json.decode(file.readline(), type=_PlanHead)
             keys = _read_keys(file) if version == VERSION else _read_keys_of_format_2(file)
-    except (BadGzipFile, EOFError, zlib.error, msgspec.DecodeError, UnicodeError, OverflowError):
+    except BadGzipFile, EOFError, zlib.error, msgspec.DecodeError, UnicodeError, OverflowError:
         raise corrupted from None
     exclusions = Exclusions(head.prefix, head.exclude)
     target = Target(

@@ -23,7 +23,6 @@ import hashlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
-from typing import TypeVar
 
 import msgspec
 
@@ -37,9 +36,6 @@ from kvnode.pipeline.planning.past_deletions import deletions_after
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.spool import Spool, key_of
 from kvnode.pipeline.store_reader import AnyReader
-
-_Left = TypeVar("_Left")
-_Right = TypeVar("_Right")
 
 
 class LastWrite(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -223,9 +219,9 @@ def _state(stored: KeyValue) -> bytes:
         ) from error
 
 
-def join_by_key(
-    lefts: Iterable[_Left], rights: Iterable[_Right]
-) -> Iterator[tuple[bytes, _Left | None, _Right | None]]:
+def join_by_key[Left, Right](
+    lefts: Iterable[Left], rights: Iterable[Right]
+) -> Iterator[tuple[bytes, Left | None, Right | None]]:
     """Yields each key of two sorted lists, with its item in either list or None."""
     remaining = iter(rights)
     right = next(remaining, None)

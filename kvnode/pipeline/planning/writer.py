@@ -196,7 +196,7 @@ class ChangeWriter:
             revision = self._send(changes, compared_at, guards)
         except UncertainError as error:
             revision = self._resolve_lost_response(error, changes, compared_at, guards)
-        except (CallerError, UnavailableError):
+        except CallerError, UnavailableError:
             self._record(changes, _NOT_WRITTEN)
             raise
         self._record(changes, revision)

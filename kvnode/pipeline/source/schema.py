@@ -151,7 +151,7 @@ def _report(error: Any, root: Node, rules: Any, prefix: bytes, problems: Problem
             for step in error.schema_path:
                 rules = rules[step]
             reason = f"it breaks the rule {keyword}: {json.dumps(rules)}"
-        except (LookupError, TypeError):  # the rule is in a part that has its own $id
+        except LookupError, TypeError:  # the rule is in a part that has its own $id
             reason = f"it breaks the rule {keyword}"
     key = prefix.decode(errors="replace") + "/".join(names) or "the top level"
     problems.add_at(node, f"{key} does not match the schema: {reason[:_RULE_CHARACTERS_MAX]}")

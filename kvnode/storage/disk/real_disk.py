@@ -9,9 +9,9 @@ import contextlib
 import errno
 import os
 import secrets
-from collections.abc import Callable
+from collections.abc import Buffer, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvnode._core.wal.wal_writer import LogWriter
 from kvnode.base.files.atomic_file import fsync_dir, private
@@ -23,9 +23,6 @@ FILL_SYNC_BYTES = MIB
 # One write becomes one folio of the page cache. Fsyncing 400 bytes takes 165 us in a folio of 1 MiB
 # and 153 us in one of this size.
 FILL_BYTES = 64 * KIB
-
-if TYPE_CHECKING:
-    from typing_extensions import Buffer
 
 
 class RealDisk:

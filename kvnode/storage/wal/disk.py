@@ -7,13 +7,10 @@ or randomness.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Buffer, Callable
+from typing import Any, Protocol
 
 from kvnode.base.errors import DiskError
-
-if TYPE_CHECKING:
-    from typing_extensions import Buffer
 
 
 class NoSpaceError(DiskError):

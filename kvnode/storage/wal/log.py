@@ -33,9 +33,8 @@ Raft's rules are in raft/, and the handling of corruption is in recover.py.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Buffer, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from kvnode._core.wal import wal_records
 from kvnode._core.wal.wal_records import (
@@ -61,9 +60,6 @@ from kvnode.storage.wal.state import (
     encode_head,
     encode_snapshot,
 )
-
-if TYPE_CHECKING:
-    from typing_extensions import Buffer
 
 SEGMENT_BYTES_MIN = 4096
 SMALL_WRITE_BYTES = 16384  # up to this average, zero-filled segments are worth their cost

@@ -82,7 +82,7 @@ def name_of(message: bytes) -> str:
         if kind != PeerFrame.MESSAGE:
             return kind.name.lower()
         return MESSAGE_NAMES[decode_message(payload).type]
-    except (DecodeError, ValueError):
+    except DecodeError, ValueError:
         return "?"
 
 

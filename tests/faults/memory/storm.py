@@ -121,7 +121,7 @@ class Storm(NamedTuple):
             for key, _ in selector.select(0.1):
                 try:
                     sent[key.data] += key.data.send(data[sent[key.data] :])
-                except (BlockingIOError, ssl.SSLWantWriteError):
+                except BlockingIOError, ssl.SSLWantWriteError:
                     continue
                 except OSError:
                     sent[key.data] = len(data)

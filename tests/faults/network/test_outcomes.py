@@ -206,7 +206,7 @@ def check(kind: str, client: Client, store: Client, fault: Callable[[], object])
         result, told = write.send(client, name), "done"
     except AppliedError as error:
         result, told = error, "applied"
-    except (RequestError, UnavailableError):
+    except RequestError, UnavailableError:
         told = "not done"
     except UncertainError:
         told = "unknown"

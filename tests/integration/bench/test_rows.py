@@ -24,7 +24,7 @@ from bench.large_stores import outcomes
 from bench.planned.figures import planned_rows
 from bench.planned.load import Costs
 from bench.planned.trial import Run
-from bench.publish import README_PYTHON, README_ROWS, publish
+from bench.publish import README_ROWS, publish
 from bench.sections import cpu_key, page_sections, readme_table
 from bench.storm.figures import storm_rows
 from bench.storm.trial import Outcome
@@ -88,8 +88,8 @@ def root(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def measured(keys: Iterable[tuple[str, str]], value: int, python: str = README_PYTHON) -> list[Row]:
-    return [Row(name, "/s", [1], [value], group=group, conditions=python) for group, name in keys]
+def measured(keys: Iterable[tuple[str, str]], value: int, run: str = "a machine") -> list[Row]:
+    return [Row(name, "/s", [1], [value], group=group, conditions=run) for group, name in keys]
 
 
 def publish_rows(rows: list[Row], root: Path) -> None:
@@ -159,10 +159,9 @@ def test_only_the_rows_behind_the_tables_are_kept(root: Path) -> None:
     assert {(row.group, row.name) for row in read_rows(published)} == README_ROWS | {storm}
 
 
-@pytest.mark.parametrize("quiet", [[], measured([QUIET_PUT], 1, "a custom Python")])
-def test_the_readme_needs_all_rows_from_the_python_it_names(root: Path, quiet: list[Row]) -> None:
+def test_the_readme_needs_all_its_rows(root: Path) -> None:
     with pytest.raises(SystemExit, match='ARGS="quiet"'):
-        publish_rows(measured(README_ROWS - {QUIET_PUT}, 1) + quiet, root)
+        publish_rows(measured(README_ROWS - {QUIET_PUT}, 1), root)
     assert not (root / "docs/reference/benchmarks.json").exists()
 
 
@@ -194,7 +193,7 @@ def test_later_rows_are_published_with_their_own_run_and_cpu_time(root: Path) ->
     publish_rows(rates + measured(map(cpu_key, PROTOCOLS), 7), root)
     page = (root / "docs/reference/benchmarks.md").read_text()
     assert "| 1 /s | 5 /s | 5 | ZeroMQ (one round) | 1 /s, 7 /s | 2 |" in page
-    assert f"1. {README_PYTHON}\n2. another machine\n" in page
+    assert "1. a machine\n2. another machine\n" in page
     assert "Go program | 1 /s | **5 /s** |" in (root / "README.md").read_text()
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable
@@ -12,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from tests.integration.pipeline.store import StoreUnderTest
-from tests.support.files.tarballs import unpack
 from tests.support.paths import DATA, ROOT
 
 APT_INDEX = [sys.executable, str(ROOT / "examples" / "apt_index.py")]
@@ -44,7 +44,7 @@ def run_all_commands(
 
 @pytest.mark.slow(seconds=30)
 def test_kube_prometheus(store: StoreUnderTest) -> None:
-    unpack(KUBE_PROMETHEUS, Path.cwd())
+    shutil.unpack_archive(KUBE_PROMETHEUS, Path.cwd())
     folder = Path("kube-prometheus").rename("manifests")
     big = {
         "apiVersion": "v1",

@@ -141,7 +141,7 @@ def probe(port: int, trusted: Path, own: Certificate | None, hello: bytes) -> by
         ):
             sock.sendall(hello)
             return sock.recv(1)
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return b""
 
 

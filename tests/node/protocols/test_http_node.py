@@ -149,7 +149,7 @@ def test_body_of_256_mb_is_not_buffered(node: Node) -> None:
                 while sent < size:
                     client.sendall(b"100000\r\n" + chunk + b"\r\n" if chunked else chunk)
                     sent += len(chunk)
-            except (BrokenPipeError, ConnectionResetError):
+            except BrokenPipeError, ConnectionResetError:
                 pass
             try:
                 answer = client.recv(1 << 16)

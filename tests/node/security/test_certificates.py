@@ -92,7 +92,7 @@ def fetch(pki: Pki, port: int, name: str, path: str = "/version", *, tls13: bool
         ):
             sock.sendall(f"GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
             return b"".join(iter(partial(sock.recv, 65536), b""))
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return b""
 
 

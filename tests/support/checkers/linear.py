@@ -167,7 +167,7 @@ class NativeCaller:
         except RequestError as error:
             assert error.code is Code.NO_SPACE, error
             return NOT, None
-        except (AppliedError, UncertainError):
+        except AppliedError, UncertainError:
             return OPEN, None
         except UnavailableError:
             return NOT, None

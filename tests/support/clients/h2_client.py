@@ -248,7 +248,7 @@ class Remote:
         while data:
             try:
                 data = data[self.sock.send(data) :]
-            except (BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError):
+            except BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError:
                 select.select([], [self.sock], [], 20)
 
     def flush(self) -> None:
@@ -256,7 +256,7 @@ class Remote:
         try:
             while data := self.sock.recv(65536):
                 self.transport.write(data)
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             return
         self.transport.closed = True
 

@@ -158,7 +158,7 @@ class Raw:
                     return native.decode_error(body)[1] or "error"
         except TimeoutError:
             return ""
-        except (ConnectionError, OSError):
+        except ConnectionError, OSError:
             return "closed"
 
     def reset(self) -> None:

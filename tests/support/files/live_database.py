@@ -14,7 +14,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from kvnode._core.mvcc.meta_values import applied_position
 from kvnode._core.storage.memtable import Memtable
@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 SHARED = {"KVNODE_TEST_SHARE_TABLES": "1"}
 SOCKET = "tables"
 WAIT_SECONDS_MAX = 90.0
-
-Result = TypeVar("Result")
 
 
 def share(registry: MemtableRegistry, run: str) -> None:
@@ -71,7 +69,7 @@ def _borrow(node: Node) -> MemtableRegistry:
     return registry
 
 
-def _read_running(node: Node, look: Callable[[ReadTxn], Result]) -> Result:
+def _read_running[Result](node: Node, look: Callable[[ReadTxn], Result]) -> Result:
     registry, run = _borrow(node), _run_folder(node)
     store, generation = open_for_read(node.data_dir / "member" / "state", registry, run=run)
     with closing(store), store.begin_read() as txn, registry.files(generation) as files:
@@ -81,7 +79,7 @@ def _read_running(node: Node, look: Callable[[ReadTxn], Result]) -> Result:
         return look(txn)
 
 
-def read_database(node: Node, look: Callable[[ReadTxn], Result]) -> Result:
+def read_database[Result](node: Node, look: Callable[[ReadTxn], Result]) -> Result:
     """Returns `look(txn)`. A node that is not running has only what it has flushed.
 
     Blocking: while the applier restarts, or the member is in quarantine.
@@ -90,7 +88,7 @@ def read_database(node: Node, look: Callable[[ReadTxn], Result]) -> Result:
     while node.running():
         try:
             return _read_running(node, look)
-        except (OSError, DiskError):
+        except OSError, DiskError:
             if time.monotonic() > until:
                 raise
             time.sleep(0.005)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -9,7 +10,6 @@ import lmdb
 
 from kvnode._core.storage.lmdb_store import TREE_NAMES, engine_version
 from kvnode.base.limits import GIB
-from tests.support.files.tarballs import unpack
 
 RELEASED = "0.9"
 OWN, OTHER = ("0.9", "1.0") if engine_version().startswith("LMDB 0.") else ("1.0", "0.9")
@@ -50,5 +50,5 @@ def convert_databases(folder: Path) -> None:
 
 def unpack_release(release: Path, folder: Path) -> None:
     """Unpacks the files of a folder in tests/data, with a database that this build can read."""
-    unpack(release / "files.tar.xz", folder)
+    shutil.unpack_archive(release / "files.tar.xz", folder)
     convert_databases(folder)

@@ -76,7 +76,7 @@ def imports_etcd(path: Path) -> bool:
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(
     config: pytest.Config, items: list[pytest.Item]
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     """Selects the tests, before pytest filters the cases or changes their order."""
     left_out: set[pytest.Item] = set()
     if config.getoption("smoke"):

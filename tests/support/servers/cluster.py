@@ -153,7 +153,7 @@ class Cluster:
             for node in self.nodes:
                 try:
                     said = self.status(node, PROBE_SECONDS)
-                except (grpc.RpcError, AssertionError):
+                except grpc.RpcError, AssertionError:
                     continue
                 if said.leader and said.leader == said.header.member_id:
                     return node

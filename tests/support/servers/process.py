@@ -177,7 +177,7 @@ def memory(pids: Sequence[int]) -> Memory:
     for pid in pids:
         try:
             text = Path(f"/proc/{pid}/smaps_rollup").read_text()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         for line in text.splitlines()[1:]:
             name, _, rest = line.partition(":")

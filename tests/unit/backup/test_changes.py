@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -13,7 +12,7 @@ from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.clocks import ClockReadings
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.change_reader import ChangeReader, NotArchivedError
-from kvnode.backup.files.changes import ChangeFile, last_file, list_timelines, write_changes
+from kvnode.backup.files.changes import ChangeFile, list_timelines, write_changes
 from kvnode.backup.files.merged_files import encode_merged
 from kvnode.backup.files.records import Origin, SyncPoint, write_record
 from kvnode.backup.files.storage import Folder
@@ -211,18 +210,6 @@ def test_prune_needs_no_space(
         assert run(["backup", "prune", f"--archive={tmp_path}", *flags]) == 0
         assert len(list(tmp_path.glob("changes/*/*/*"))) == left
     assert revisions(archive) == [3]
-
-
-@pytest.mark.full  # `make test` skips nothing
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="3.11 interns more, but frees it")
-def test_no_name_of_a_file_is_interned(archive: Archive, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Early releases of Python 3.12 would never free it."""
-    interned = []
-    monkeypatch.setattr("sys.intern", lambda text: interned.append(text) or text)
-    name = add_file(archive, 1, 1).name
-    archive.storage.read(last_file(archive.storage, TIMELINE).name)
-    archive.storage.remove([name])
-    assert not [text for text in interned if f"{1:019}" in text]
 
 
 @pytest.mark.parametrize("folder", ["changes", f"changes/{TIMELINE}/small"])

@@ -14,13 +14,12 @@ from kvnode.etcd_files.buckets import read_members
 from kvnode.etcd_files.data_directory import best_of
 from kvnode.etcd_files.v2_keys import refuse_v2_keys
 from tests.support.files.etcd_wals import entry_record, log_of, write_segment
-from tests.support.files.tarballs import unpack
 from tests.unit.etcd_files.record_etcd_3_5 import ARCHIVE
 
 
 @pytest.fixture(params=["log", "snapshots"])
 def folder(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    unpack(ARCHIVE, tmp_path)
+    shutil.unpack_archive(ARCHIVE, tmp_path)
     return Path(tmp_path, request.param)
 
 

@@ -338,5 +338,5 @@ class Cluster:
     def propose(self, member: Member, data: bytes) -> tuple[Index, Term] | None:
         try:
             return member.node.propose(data)
-        except (ProposalRefusedError, LogCompactedError):
+        except ProposalRefusedError, LogCompactedError:
             return None

@@ -41,7 +41,7 @@ def test_bug_is_caught(bug: Callable[[Patch], None]) -> None:
                     if number % 50 == 0:
                         run.cluster.check_logs()
                 run.converge()
-            except (AttributeError, NameError, TypeError):
+            except AttributeError, NameError, TypeError:
                 raise  # the patch no longer fits the code, which is not a catch
             except Exception as error:
                 text = str(error).splitlines()[0] if str(error) else ""

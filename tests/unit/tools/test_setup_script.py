@@ -12,11 +12,11 @@ from tests.support.paths import ROOT
 
 UTILITIES = "cat cksum date dirname env find flock grep mkdir rm sed seq sh sort uname xargs"
 PYTHON = """case "$*" in
-  *minor*) echo 12 ;;
+  *minor*) echo 14 ;;
   *sysconfig*) pwd ;;
   "-m venv"*) echo "${0##*/} creates .venv" >&2; exit 1 ;;
 esac"""
-OLD_PYTHON = '[ "$1" = -V ] && echo Python 3.10.12'
+OLD_PYTHON = '[ "$1" = -V ] && echo Python 3.13.5'
 LOCKED_APT = """case "$*" in
   *update) [ -e tried ] && : >updated && exit; : >tried ;;
   *DPkg::Lock::Timeout*) [ -e updated ] && exit ;;
@@ -58,21 +58,21 @@ def test_it_uses_the_users_compiler_and_headers(tmp_path: Path, flags: str) -> N
 
 
 def test_it_prefers_python3(tmp_path: Path) -> None:
-    assert "python3 creates .venv" in set_up(tmp_path, {"python3.12": PYTHON})
+    assert "python3 creates .venv" in set_up(tmp_path, {"python3.14": PYTHON})
 
 
 def test_it_finds_a_newer_python(tmp_path: Path) -> None:
-    programs = {"python3": OLD_PYTHON, "python3.12": PYTHON, "python3.13": "exit 127"}
-    assert "python3.12 creates .venv" in set_up(tmp_path, programs)
+    programs = {"python3": OLD_PYTHON, "python3.14": PYTHON, "python3.15": "exit 127"}
+    assert "python3.14 creates .venv" in set_up(tmp_path, programs)
 
 
 def test_it_says_how_to_get_a_newer_python(tmp_path: Path) -> None:
     said = set_up(tmp_path, {"python3": OLD_PYTHON})
-    assert "python3 is Python 3.10.12" in said and "uv python install" in said
+    assert "python3 is Python 3.13.5" in said and "uv python install" in said
 
 
 def test_it_names_fedoras_packages(tmp_path: Path) -> None:
     bare = PYTHON.replace("pwd", "echo /no/headers")
     said = set_up(tmp_path, {"python3": bare, "cc": "exit 1", "c++": "exit 1", "dnf": ""})
-    packages = "python3.12-devel gcc glibc-devel gcc-c++ lmdb-devel libnghttp2-devel"
+    packages = "python3.14-devel gcc glibc-devel gcc-c++ lmdb-devel libnghttp2-devel"
     assert said.endswith(f"sudo dnf install {packages}\n")

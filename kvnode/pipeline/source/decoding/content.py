@@ -65,7 +65,7 @@ def _decompressed(start: bytes, rest: BinaryIO, allowance: Allowance) -> Iterato
                     yield block
         except EOFError:
             raise _corrupt("it ends too early") from None
-        except (BadGzipFile, zlib.error):
+        except BadGzipFile, zlib.error:
             raise _corrupt("its data or checksum is wrong, or other data follows it") from None
 
 

@@ -27,7 +27,7 @@ def check_encoding(name: str) -> None:
         "a".encode(name)
         if codecs.lookup(name).name not in _NOT_FOR_FILES:
             return
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         pass
     raise OptionError(f"unknown encoding {name!a}; give a name such as --encoding windows-1252")
 

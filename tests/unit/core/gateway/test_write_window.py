@@ -70,7 +70,7 @@ def test_clients_share_the_window_even_if_one_keeps_reading(member: OneMember) -
     for _ in range(7):
         send(clients[-1], Range(b"absent"))
         member.turn()
-    assert min(map(succeeded, clients, puts)) >= 2
+    assert min(map(succeeded, clients, puts, strict=True)) >= 2
 
 
 def test_a_load_does_not_starve_its_clients_other_queue(member: OneMember) -> None:
