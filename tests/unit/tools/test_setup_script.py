@@ -71,6 +71,14 @@ def test_it_says_how_to_get_a_newer_python(tmp_path: Path) -> None:
     assert "python3 is Python 3.13.5" in said and "uv python install" in said
 
 
+def test_it_says_how_to_replace_an_environment_with_an_old_python(tmp_path: Path) -> None:
+    python = tmp_path / ".venv/bin/python"
+    python.parent.mkdir(parents=True)
+    python.write_text(f"#!/bin/sh\n{OLD_PYTHON}")
+    python.chmod(0o755)
+    assert "make clean" in set_up(tmp_path, {})
+
+
 def test_it_names_fedoras_packages(tmp_path: Path) -> None:
     bare = PYTHON.replace("pwd", "echo /no/headers")
     said = set_up(tmp_path, {"python3": bare, "cc": "exit 1", "c++": "exit 1", "dnf": ""})
