@@ -147,7 +147,7 @@ def test_a_certificate_names_the_user(tmp_path: Path) -> None:
 
 
 def test_only_a_jwt_names_its_user() -> None:
-    assert user_name(jwt.encode({"username": "ann"}, "k" * 32), "") == "ann"
+    assert user_name(jwt.encode({"username": "ann"}, jwt.Key.from_secret("k" * 32)), "") == "ann"
     assert user_name("simple.12", "") == user_name("", "") == ""
 
 

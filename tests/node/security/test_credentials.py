@@ -22,6 +22,7 @@ from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 KEY = b"k" * 32
+JWT_KEY = jwt.Key.from_secret(KEY)
 
 
 def test_a_signed_token_expires_in_every_spelling(tmp_path: Path) -> None:
@@ -30,10 +31,10 @@ def test_a_signed_token_expires_in_every_spelling(tmp_path: Path) -> None:
     with Node(tmp_path / "data", *FLAGS, flag) as node:
         server = Server(node.port)
         server.start_auth()
-        claims = jwt.decode(server.tokens["root"], KEY, ["HS256"])
+        claims = jwt.decode(server.tokens["root"], JWT_KEY)
 
         def statuses() -> set[int]:
-            token = jwt.encode(claims, KEY)
+            token = jwt.encode(claims, JWT_KEY)
             server.tokens |= {"bare": token, "bearer": f"Bearer {token}"}
             answers = [
                 server.call("KV/Range", pb.RangeRequest(key=b"k"), spelling)
@@ -56,11 +57,11 @@ def test_a_signed_token_expires_on_an_open_native_connection(tmp_path: Path) -> 
     with Node(tmp_path / "data", *FLAGS, flag) as node, closing(Binding(node.endpoint)) as binding:
         server = Server(node.port)
         server.start_auth()
-        claims = jwt.decode(server.tokens["root"], KEY, ["HS256"])
+        claims = jwt.decode(server.tokens["root"], JWT_KEY)
 
         def logged_in() -> bool:
             claims["exp"] = int(time.time()) + 1
-            hello = kvnodepb.Hello(version_min=1, version_max=1, token=jwt.encode(claims, KEY))
+            hello = kvnodepb.Hello(version_min=1, version_max=1, token=jwt.encode(claims, JWT_KEY))
             binding.send(HELLO, hello.SerializeToString())
             return binding.receive()[0] == HELLO_OK
 

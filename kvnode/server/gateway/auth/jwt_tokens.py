@@ -23,7 +23,6 @@ import jwt
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
-from jwt.algorithms import HMACAlgorithm
 
 from kvnode._core.admission.admission import Admission, Login
 from kvnode.base.auth_epoch import auth_revision_of
@@ -44,19 +43,6 @@ KNOWN_OPTIONS = ("sign-method", "pub-key", "priv-key", "ttl")
 CHECKS: Any = {f"verify_{claim}": False for claim in ("iat", "aud", "sub", "jti", "iss")}
 _PEM = re.compile(rb"-----BEGIN [^\n]*?-----\s*+(?:[^\n:]*:[^\n]*\n)*+(.*?)-----END ", re.DOTALL)
 """Matches a block's body, without header lines such as `Comment: x`."""
-
-
-class _AnySecret(HMACAlgorithm):
-    """Accepts any file as a shared secret, as etcd does. PyJWT refuses a file in PEM, to protect
-    programs that let the token choose its method. Here the operator has chosen it."""
-
-    def prepare_key(self, key: Any) -> bytes:
-        return key.encode() if isinstance(key, str) else bytes(key)
-
-
-for _bits in ("256", "384", "512"):
-    jwt.unregister_algorithm(f"HS{_bits}")
-    jwt.register_algorithm(f"HS{_bits}", _AnySecret(getattr(HMACAlgorithm, f"SHA{_bits}")))
 
 
 def _read_if_named(path: str | None) -> bytes:
@@ -110,34 +96,35 @@ class JwtKeys:
     def __init__(self, options: dict[str, str]) -> None:
         """Read the key files. Raises ConfigError."""
         self.method = options["sign-method"]
-        self.signing_key: Any = None
-        self.verifying_key: Any = None
+        is_secret = self.method.startswith("HS")
+        signing: Any = None
+        verifying: Any = None
         try:
             private = _read_if_named(options.get("priv-key"))
             public = _read_if_named(options.get("pub-key"))
-            if self.method.startswith("HS"):
-                self.signing_key = private or None
-                self.verifying_key = self.signing_key
+            if is_secret:
+                signing = verifying = private or None
             else:
                 if private:
-                    self.signing_key = _load_key("priv-key", private, _private_key)
+                    signing = _load_key("priv-key", private, _private_key)
                 if public:
-                    self.verifying_key = _load_key(
+                    verifying = _load_key(
                         "pub-key", public, serialization.load_der_public_key, _certified_key
                     )
         except (OSError, ValueError, TypeError) as error:
             raise ConfigError(f"--auth-token: a key can't be read: {error}") from None
-        if self.signing_key is not None and not self.method.startswith("HS"):
-            derived_key = self.signing_key.public_key()
-            if self.verifying_key is not None and self.verifying_key != derived_key:
+        if signing is not None and not is_secret:
+            if verifying is not None and verifying != signing.public_key():
                 raise ConfigError("--auth-token: pub-key does not match priv-key")
-            self.verifying_key = derived_key
-        if self.verifying_key is None:
+            verifying = signing.public_key()
+        if verifying is None:
             raise ConfigError("--auth-token names no key: set priv-key or pub-key")
+        # As in etcd, any file is a secret. `load` would refuse one in PEM.
+        bind = jwt.Key.from_secret if is_secret else jwt.Key.load
         try:
-            algorithm = jwt.get_algorithm_by_name(self.method)
-            algorithm.prepare_key(self.verifying_key)
-        except (jwt.PyJWTError, TypeError, ValueError) as error:
+            self.verifying_key = bind(verifying, self.method)
+            self.signing_key = None if signing is None else bind(signing, self.method)
+        except jwt.PyJWTError as error:
             raise ConfigError(f"--auth-token: invalid key for {self.method}: {error}") from None
 
 
@@ -163,7 +150,7 @@ class SignedTokens:
     def login_of(self, token: bytes) -> Login:
         """Return the token's user, or USER_INVALID if the token is forged or has expired."""
         try:
-            claims = jwt.decode(token, self.keys.verifying_key, [self.keys.method], options=CHECKS)
+            claims = jwt.decode(token, self.keys.verifying_key, options=CHECKS)
             expires = float(claims.get("exp", math.inf))
         except (jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError):
             return Login(USER_INVALID)
@@ -189,7 +176,7 @@ class SignedTokens:
             "revision": self.auth_revision(),
             "exp": int(time.time() + self.ttl),
         }
-        done(Code.OK, jwt.encode(claims, self.keys.signing_key, self.keys.method))
+        done(Code.OK, jwt.encode(claims, self.keys.signing_key))
 
     def tick(self, now: float) -> None:
         """Forget expired tokens, and reload the keys if their files have changed."""

@@ -108,7 +108,7 @@ def test_claims(tmp_path: Path) -> None:
 
     def user(method: str = "HS256", **claims: Any) -> int:
         wanted = {name: value for name, value in (good | claims).items() if value is not None}
-        return made.login_of(jwt.encode(wanted, secret, method).encode()).user
+        return made.login_of(jwt.encode(wanted, jwt.Key.from_secret(secret, method)).encode()).user
 
     assert user() == user(exp=None) == user(iat=time.time() + 99) == 5
     assert user(revision=0) == 5 | USER_OLD
