@@ -7,7 +7,7 @@
 It fails on a late write that breaks the guarantee, and on a repeatable outage of over twice etcd's
 plus 2 s. It needs root. docs/internals/networks.md has the details.
 
-A run without options saves its rows for `make bench-publish`.
+A run without options, or with only --faults, saves its rows for `make bench-publish`.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ def main() -> int:
     build = other_build.checkout(args.build) if args.build else None
     isolate(60 * args.minutes)
 
-    is_usual_run = args == parser.parse_args([])
+    is_usual_run = vars(args) | {"faults": None} == vars(parser.parse_args([]))
     results = results_path(FULL_KEYS, "etcd" if is_usual_run else "network-trial")
     folder = MEMORY_FOLDER / "run"
     options = Options(keys=0, seconds=0, rounds=1, folder=folder, own_build=build)
