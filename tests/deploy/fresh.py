@@ -23,10 +23,10 @@ import pytest
 
 from tests.deploy.containers import bare_system, run
 from tests.support.paths import ROOT
-from tests.support.servers.programs import CACHE, program
+from tests.support.servers.programs import CACHE, INSTALL_SECONDS_MAX, program
 
-SUITE = "forky"
-"""The first Debian whose own Python is new enough."""
+PYTHON = "python=3.15"
+"""From conda-forge, because Debian's own is too old."""
 CLONE = "/home/user/my projects/kvnode"
 LISTING = "copied-files"
 CERTIFICATES = "/etc/ssl/certs/ca-certificates.crt"
@@ -52,11 +52,11 @@ class System:
     """A Debian in the folder `root`. It also sees `python_dir`, an installation of Python."""
 
     root: Path
-    python_dir: Path | None
+    python_dir: Path
 
     def create(self) -> None:
         """Copies the bare system, and adds the user."""
-        run("cp", "--archive", "--no-target-directory", bare_system(SUITE), self.root)
+        run("cp", "--archive", "--no-target-directory", bare_system(), self.root)
         (self.root / LISTING).touch()
         self.run(
             "apt-get -qq update\n"
@@ -116,10 +116,9 @@ class System:
         ]
         for folder in ("/tmp", "/dev/shm"):
             sandbox += ["--perms", "1777", "--tmpfs", folder]
-        if self.python_dir:
-            python = self.python_dir.resolve()  # its libraries know this path
-            sandbox += ["--dir", python.parent, "--ro-bind", python, python]
-            variables["PYTHON"] = f"{python}/bin/python3"
+        python = self.python_dir.resolve()  # its libraries know this path
+        sandbox += ["--dir", python.parent, "--ro-bind", python, python]
+        variables["PYTHON"] = f"{python}/bin/python3"
         prepare = "ulimit -Sn 1024"
         if not online:
             sandbox.append("--unshare-net")
@@ -162,6 +161,15 @@ class System:
             self.run(build, online=True)
 
 
+def newest_python() -> Path:
+    """Returns the cached folder of PYTHON."""
+    folder = CACHE / PYTHON.replace("=", "-")
+    if not (folder / "bin/python3").exists():
+        create = "micromamba", "create", "--yes", "--override-channels", "--channel=conda-forge"
+        run(*create, "--prefix", folder, PYTHON, seconds=INSTALL_SECONDS_MAX)
+    return folder
+
+
 def try_readme(system: System, pytest_arguments: str, full: bool) -> None:
     """Runs `make run` and `make test`. Only their set-up steps may use the network."""
     if not (system.root / "home/user").exists():
@@ -179,7 +187,7 @@ def main() -> None:
     parser.add_argument(
         "--python-dir",
         type=Path,
-        help="a folder that contains bin/python3; the default is Debian's Python",
+        help=f"a folder that contains bin/python3; the default is conda-forge's {PYTHON}",
     )
     parser.add_argument(
         "--keep", type=Path, help="keeps the system in this folder, or uses the one that is there"
@@ -193,7 +201,7 @@ def main() -> None:
         sys.exit(f"{args.keep} contains other files. Give KEEP a new folder.")
     CACHE.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CACHE) as folder:
-        system = System(Path(args.keep or folder).resolve(), args.python_dir)
+        system = System(Path(args.keep or folder).resolve(), args.python_dir or newest_python())
         try:
             try_readme(system, shlex.join(args.arguments), args.full)
         except subprocess.CalledProcessError as error:
