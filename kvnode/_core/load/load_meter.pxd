@@ -39,7 +39,8 @@ cdef cppclass Client:
 cdef inline void name_client(Client *client, kv_slice name) noexcept:
     """Records a client's name, unless it has one."""
     if client.name.empty():
-        client.name.assign(<const char *> name.p, min(name.n, <size_t> CLIENT_NAME_BYTES_MAX))
+        # With GCC 13 or newer, `assign` needs a libstdc++ that older servers lack.
+        client.name.append(<const char *> name.p, min(name.n, <size_t> CLIENT_NAME_BYTES_MAX))
         client.epoch = UNBOUND
 
 
