@@ -10,8 +10,9 @@ missing=
 for pair in ip:iproute2 iptables:iptables strace:strace faketime:faketime protoc:protobuf-compiler \
     mkfs.ext4:e2fsprogs $browser nginx:nginx age:age zstd:zstd curl:curl git:git \
     jq:jq lz4:lz4 unzip:unzip sqlite3:sqlite3 \
-    node:nodejs rsync:rsync openssl:openssl ssh-keygen:openssh-client /usr/sbin/locale-gen:locales; do
-  command -v "${pair%%:*}" >/dev/null || missing="$missing ${pair#*:}"
+    node:nodejs rsync:rsync openssl:openssl ssh-keygen:openssh-client /usr/sbin/locale-gen:locales \
+    /usr/include/google/protobuf/descriptor.proto:libprotobuf-dev; do
+  command -v "${pair%%:*}" >/dev/null || [ -e "${pair%%:*}" ] || missing="$missing ${pair#*:}"
 done
 [ -n "$missing" ] || exit 0
 if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
