@@ -82,7 +82,8 @@ def install(folder: Path, *what: str | Path, glibc_minor: int = GLIBC_MINOR) -> 
 def install_locked(folder: Path, *selection: str) -> None:
     """Installs a selection of uv.lock, and checks the hashes."""
     pins = WORK / "requirements.txt"
-    run(*UV, "export", "--locked", "--no-emit-project", *selection, "-o", pins)
+    flags = f"--python={sys.executable}", "--locked", "--no-emit-project"
+    run(*UV, "export", *flags, *selection, "-o", pins)
     install(folder, "--require-hashes", "-r", pins)
 
 
