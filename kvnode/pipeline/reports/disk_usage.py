@@ -18,7 +18,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from heapq import heappush, heappushpop, nlargest
 from operator import attrgetter
-from os.path import commonprefix
 
 import msgspec
 
@@ -30,6 +29,7 @@ from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder, prefix_range
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.keys import common_length
 from kvnode.pipeline.prefix_counts import warn_if_no_keys
 from kvnode.pipeline.spool import Spool, key_of, merge_runs
 from kvnode.pipeline.store_reader import StoreReader
@@ -313,7 +313,7 @@ class _FolderSizes:
         for size in sizes:
             key = size.key
             if not key.startswith(self._innermost):
-                self._close_below(len(commonprefix([key, self._innermost])))  # noqa: RUF071
+                self._close_below(common_length(key, self._innermost))
             while len(path) <= depth and (match := _next_folder(key, path[-1].end)):
                 self.count += 1
                 path.append(_Folder(Size(key), match.end(), self.count))
