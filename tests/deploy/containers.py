@@ -145,6 +145,7 @@ def _make_base() -> None:
         archive = Path(folder, "root.tar")
         python = BASE_PYTHON.relative_to("/")
         runtime.install(folder / python, BASE_PYTHON)
+        shutil.rmtree(folder / python / "share")  # it has a link named ld, unlike the real image
         (folder / python / "ssl/cert.pem").symlink_to("/etc/ssl/certs/ca-certificates.crt")
         run("tar", "-cf", archive, "-C", bare_system(), ".", "-C", folder, python)
         path = f"/usr/local/bin:{BASE_PYTHON}/bin:/usr/sbin:/usr/bin"
