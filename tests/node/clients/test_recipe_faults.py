@@ -101,6 +101,7 @@ def test_all_members_are_unreachable_for_ten_minutes(
         ):
             writer.put("away/a", "before")
             assert (await anext(watch)).kv.value == b"before"
+            await async_wait_until(lambda: mirror.get("away/a") == b"before")
             members.refuses = True
             clock.run(400)
             members.cut()
