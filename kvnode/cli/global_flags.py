@@ -299,6 +299,8 @@ def login(args: Args) -> tuple[str, str]:
             from kvnode.cli.passwords import ask_password
 
             hint = "set KVNODE_PASSWORD, or pass --user NAME:PASSWORD"
+            if is_login_withheld():
+                hint = "kvnode passes no password on to its commands: use a --context that has one"
             password = ask_password("Password: ", hint)
             args.password = password
     return name, password

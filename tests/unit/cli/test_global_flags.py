@@ -137,3 +137,20 @@ def test_a_failure_names_the_withheld_credentials(save: Callable[..., None], bar
     save(PROD, *LOGIN[:2])
     done = bare("get", "a", "--endpoints=127.0.0.1:1", "--command-timeout=1ms")
     assert done.status and done.err.count("credentials of context prod were not sent") == 1
+
+
+def test_the_hint_for_a_missing_password_names_no_withheld_variable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def end_of_input(prompt: str) -> str:
+        raise EOFError
+
+    def hint() -> str:
+        with pytest.raises(Fault) as caught:
+            login(parse("--user=ann"))
+        return caught.value.hint
+
+    monkeypatch.setattr("kvnode.cli.passwords.getpass", end_of_input)
+    assert "set KVNODE_PASSWORD" in hint()
+    monkeypatch.setenv("_KVNODE_LOGIN_WITHHELD", "1")
+    assert "set KVNODE_PASSWORD" not in hint() and "--context" in hint()
