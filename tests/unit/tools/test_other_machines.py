@@ -1,8 +1,9 @@
-"""The build on small machines, and what it says on systems other than Linux."""
+"""The build on small machines and for old servers, and what it says on systems other than Linux."""
 
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -91,3 +92,15 @@ def test_without_a_terminal_the_build_prints_each_tenth(
     first, *lines = capsys.readouterr().err.splitlines()
     assert "compiling once" in first
     assert lines == [*(f"{build.LABEL}, {tenth}0% done" for tenth in range(1, 10)), last]
+
+
+@pytest.mark.parametrize(("abi", "newest"), [("GLIBCXX_3.4", 22), ("CXXABI_1.3", 10)])
+def test_the_extensions_need_only_the_libstdcxx_of_manylinux_2_24(abi: str, newest: int) -> None:
+    """A new compiler may call new functions of it, and the release would not run on old servers."""
+    needed = {}
+    for binary in ROOT.glob("kvnode/**/*.so"):
+        symbols = subprocess.check_output(["objdump", "-T", binary], text=True, timeout=60)
+        for version, symbol in re.findall(rf"{abi}\.(\d+)\)? +(\S+)", symbols):
+            needed[binary.name, symbol] = int(version)
+    assert needed
+    assert [use for use, version in needed.items() if version > newest] == []
