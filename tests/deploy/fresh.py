@@ -23,7 +23,7 @@ import pytest
 
 from tests.deploy.containers import bare_system, run
 from tests.support.paths import ROOT
-from tests.support.servers.programs import CACHE, INSTALL_SECONDS_MAX, program
+from tests.support.servers.programs import CACHE, install_from_conda, program
 
 PYTHON = "python=3.15"
 """From conda-forge, because Debian's own is too old."""
@@ -165,8 +165,7 @@ def newest_python() -> Path:
     """Returns the cached folder of PYTHON."""
     folder = CACHE / PYTHON.replace("=", "-")
     if not (folder / "bin/python3").exists():
-        create = "micromamba", "create", "--yes", "--override-channels", "--channel=conda-forge"
-        run(*create, "--prefix", folder, PYTHON, seconds=INSTALL_SECONDS_MAX)
+        install_from_conda(PYTHON, folder)
     return folder
 
 

@@ -13,6 +13,7 @@ import pytest
 from tests.deploy.containers import BUILD_SECONDS_MAX, run
 from tests.deploy.fresh import CLONE, System
 from tests.support.plugins.skips import need_programs
+from tests.support.servers.programs import install_from_conda
 
 pytestmark = [
     pytest.mark.deploy,
@@ -58,11 +59,7 @@ def test_from_the_wheel_to_the_first_put(tmp_path: Path) -> None:
     need_programs("micromamba")
     system = System(tmp_path / "debian", tmp_path / "python")
     # The wheel is for our version of Python, which may not be Debian's.
-    run(
-        "micromamba", "create", "--yes", "--prefix", system.python_dir, "--override-channels",
-        "--channel=conda-forge", f"python={sysconfig.get_python_version()}",
-        seconds=BUILD_SECONDS_MAX,
-    )  # fmt: skip
+    install_from_conda(f"python={sysconfig.get_python_version()}", system.python_dir)
     system.create()
     (system.root / CLONE.lstrip("/")).mkdir(parents=True)  # the user's scripts start there
     shutil.copy(wheel(tmp_path / "dist"), system.root / "opt")

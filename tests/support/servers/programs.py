@@ -83,6 +83,12 @@ def program(name: str) -> Path:
     return Path(found)
 
 
+def install_from_conda(package: str, folder: Path) -> None:
+    """Creates an environment with a package such as "python=3.15". Raises SubprocessError."""
+    create = "micromamba", "create", "--yes", "--override-channels", "--channel=conda-forge"
+    _run(*create, "--prefix", folder, package)
+
+
 def _find(name: str) -> str | None:
     folders = [
         *os.get_exec_path(),
@@ -103,17 +109,7 @@ def _advice(name: str) -> str:
 
 def _install(name: str) -> None:
     if name in CONDA:
-        _run(
-            "micromamba",
-            "create",
-            "--yes",
-            "--prefix",
-            CACHE / name,
-            "--override-channels",
-            "--channel",
-            "conda-forge",
-            CONDA[name],
-        )
+        install_from_conda(CONDA[name], CACHE / name)
         return
     if os.getuid() == 0:
         _run("apt-get", "update")
