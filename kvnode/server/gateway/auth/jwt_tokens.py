@@ -124,7 +124,9 @@ class JwtKeys:
         try:
             self.verifying_key = bind(verifying, self.method)
             self.signing_key = None if signing is None else bind(signing, self.method)
-        except jwt.PyJWTError as error:
+            if self.signing_key is not None:
+                jwt.encode({}, self.signing_key)  # An RSA key may be too short for the method.
+        except (jwt.PyJWTError, ValueError) as error:
             raise ConfigError(f"--auth-token: invalid key for {self.method}: {error}") from None
 
 

@@ -200,6 +200,18 @@ def test_any_file_is_a_shared_secret(tmp_path: Path, method: str) -> None:
     assert made.login_of(token).user == 5
 
 
+@pytest.mark.filterwarnings("ignore::jwt.InsecureKeyLengthWarning")
+def test_a_key_that_is_too_short_to_sign_is_refused(tmp_path: Path) -> None:
+    pem = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
+    key = rsa.generate_private_key(65537, 1024)
+    (tmp_path / "key").write_bytes(key.private_bytes(*pem, serialization.NoEncryption()))
+    options = {"priv-key": str(tmp_path / "key")}
+    made = tokens(options | {"sign-method": "PS384"})
+    assert made.login_of(given(made)[1]).user == 5
+    with pytest.raises(ConfigError, match="invalid key for PS512"):
+        JwtKeys(options | {"sign-method": "PS512"})
+
+
 def test_bad_keys(tmp_path: Path) -> None:
     first, other = [write_keys(tmp_path, "ES256", name) for name in ("", "other")]
     JwtKeys(first)
