@@ -9,6 +9,7 @@ import os
 import subprocess
 import sys
 import time
+import warnings
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -32,6 +33,7 @@ def root() -> Iterator[logging.Logger]:
             handler.close()
     logger.handlers[:] = handlers
     logger.setLevel(level)
+    logging.captureWarnings(False)
 
 
 @pytest.mark.parametrize(
@@ -82,6 +84,13 @@ def test_files_are_appended_to(tmp_path: Path, root: logging.Logger) -> None:
     record = json.loads(line)
     assert (record["level"], record["msg"], record["n"]) == ("warn", "said", 1)
     assert other.read_text().splitlines() == [line]
+
+
+def test_the_warning_of_a_library_is_a_record(tmp_path: Path) -> None:
+    file = tmp_path / "log"
+    set_up_log(Config(log_outputs=(str(file),), log_format="json"))
+    warnings.warn("a short key", stacklevel=1)
+    assert "a short key" in json.loads(file.read_text())["msg"]
 
 
 def test_a_file_that_cannot_be_opened_raises_os_error(tmp_path: Path) -> None:
