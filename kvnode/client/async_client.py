@@ -106,7 +106,7 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
     def __reduce__(self) -> NoReturn:
         raise TypeError(
             "a kvnode client can't be pickled or copied: connect in the other process, "
-            "or let a forked child inherit the client"
+            "or start it with multiprocessing.get_context('fork'), so that it inherits the client"
         )
 
     @property
