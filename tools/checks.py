@@ -387,20 +387,35 @@ def check_results() -> list[str]:
     ]
 
 
+def method_calls(*names: str) -> Iterator[tuple[str, ast.Call]]:
+    """Yields each call of a method with one of these names in kvnode/, after its FILE:LINE."""
+    for path in sorted((ROOT / "kvnode").rglob("*.py")):
+        text = path.read_text()
+        if any(f".{name}(" in text for name in names):
+            for call in ast.walk(ast.parse(text)):
+                match call:
+                    case ast.Call(func=ast.Attribute(attr=name)) if name in names:
+                        yield f"{path.relative_to(ROOT)}:{call.lineno}", call
+
+
 def check_renames() -> list[str]:
     """Finds Path.rename and Path.replace. ruff bans os.rename, but it can't ban a method.
 
     They take a single argument, unlike str.replace and the `rename` of the WAL's disk.
     """
     return [
-        f"{path.relative_to(ROOT)}:{call.lineno}: a power cut can undo this; use rename_durably"
-        for path in sorted((ROOT / "kvnode").rglob("*.py"))
-        if re.search(r"\.(rename|replace)\(", text := path.read_text())
-        for call in ast.walk(ast.parse(text))
-        if isinstance(call, ast.Call)
-        and isinstance(call.func, ast.Attribute)
-        and call.func.attr in ("rename", "replace")
-        and (len(call.args), [word.arg for word in call.keywords]) in ((1, []), (0, ["target"]))
+        f"{place}: a power cut can undo this; use rename_durably"
+        for place, call in method_calls("rename", "replace")
+        if (len(call.args), [word.arg for word in call.keywords]) in ((1, []), (0, ["target"]))
+    ]
+
+
+def check_file_types() -> list[str]:
+    """Finds the queries of pathlib that hide errors. Those of os.scandir's `entry` don't."""
+    return [
+        f"{place}: this is also false if the path can't be read; use base/files/file_types"
+        for place, call in method_calls("exists", "is_dir", "is_file")
+        if not call.args and not ast.unparse(call).startswith("entry.")
     ]
 
 
@@ -477,6 +492,7 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "test-imports": check_test_imports,
     "results": check_results,
     "renames": check_renames,
+    "file-types": check_file_types,
     "contracts": check_contracts,
     "sizes": check_sizes,
     "outside": check_outside,

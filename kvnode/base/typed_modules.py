@@ -42,7 +42,7 @@ def checksum_symbol(source: Path) -> str:
 def is_built(source: Path, folder: Path) -> bool:
     """Returns whether `folder` has a binary of the module as it is now."""
     binary = folder / (source.stem + EXTENSION_SUFFIXES[0])
-    return binary.exists() and checksum_symbol(source).encode() in binary.read_bytes()
+    return os.path.exists(binary) and checksum_symbol(source).encode() in binary.read_bytes()
 
 
 def runs_from_source() -> bool:

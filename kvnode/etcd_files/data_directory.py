@@ -22,6 +22,7 @@ from itertools import zip_longest
 from pathlib import Path
 
 from kvnode.base.errors import ArgumentError, CallerError, CorruptionError
+from kvnode.base.files.file_types import exists, is_folder
 from kvnode.base.files.safe_paths import closing_fd
 from kvnode.base.limits import MEMBERS_MAX
 from kvnode.etcd_files import membership
@@ -39,7 +40,7 @@ def etcd_folders(path: str, wal_dir: str = "") -> tuple[Path, Path]:
     """Returns the directories of etcd's database and of its WAL. Errors: CallerError."""
     snap = Path(path) / "member" / "snap"
     wal = Path(wal_dir) if wal_dir else snap.with_name("wal")
-    if not (snap / "db").exists() or not wal.is_dir():
+    if not exists(snap / "db") or not is_folder(wal):
         raise CallerError(
             f"{path} is not an etcd data directory: member/snap/db or member/wal is missing "
             "(if the WAL is elsewhere, use --source-wal-dir)"

@@ -39,6 +39,7 @@ from typing import Any, TypeVar
 
 from kvnode.base.errors import ArgumentError, CallerError, CorruptionError, require_format
 from kvnode.base.files.atomic_file import atomic_file, fsync_dir, rename_durably
+from kvnode.base.files.file_types import exists
 from kvnode.base.files.folders import names_in
 from kvnode.base.files.safe_paths import closing_fd, open_file, real_path
 from kvnode.live_migration.protocol import MemberStage, Stage
@@ -185,7 +186,7 @@ class MigrationDirectory:
     def lock(self) -> FileIO:
         """Creates the directory if needed. Keeps other migrators out until the file is closed."""
         self.path.mkdir(0o700, exist_ok=True)
-        own_names = {self._move.name, UNFINISHED} if self._move.exists() else set()
+        own_names = {self._move.name, UNFINISHED} if exists(self._move) else set()
         if names_in(self.path) - own_names and not self.maybe_read(Setup):
             raise CallerError(f"{self.path} exists and is not empty: choose another --data-dir")
         self._move.mkdir(0o700, exist_ok=True)
@@ -213,11 +214,11 @@ class MigrationDirectory:
         self.waiting.mkdir(0o700, exist_ok=True)
         give_file(owner, str(self.waiting))
         path_to_wal = self.unfinished, Path(self.replica.data), Path(self.replica.member)
-        for folder in filter(os.path.exists, (self.path, self._move, *path_to_wal)):
+        for folder in filter(exists, (self.path, self._move, *path_to_wal)):
             with closing_fd(open_file(folder, os.O_DIRECTORY)) as fd:
                 os.fchmod(fd, _PASSABLE)
                 os.fsync(fd)
-        for file in filter(os.path.exists, map(self._path_of, (Setup, StageRecord))):
+        for file in filter(exists, map(self._path_of, (Setup, StageRecord))):
             with closing_fd(open_file(file, os.O_RDONLY)) as fd:
                 os.fchmod(fd, _READABLE)  # An old directory may have them private.
 
@@ -277,19 +278,19 @@ class MigrationDirectory:
 
     def is_released(self) -> bool:
         """Returns whether `release_member` has taken its last step."""
-        return os.path.exists(self.node.member) and not os.path.exists(self.unfinished)
+        return exists(self.node.member) and not exists(self.unfinished)
 
     def release_member(self, owner: os.stat_result) -> None:
         """Puts the member where a node of `owner` finds it. May be repeated. Durable on return."""
         if self.is_released():
             return
-        if os.path.exists(self.replica.member):
+        if exists(self.replica.member):
             give_folder(owner, self.replica.wal)
             give_folder(owner, self.replica.member)
             rename_durably(self.replica.member, self.node.member)
-        if not os.path.exists(self.node.member):
+        if not exists(self.node.member):
             raise CallerError(f"{self.node.member} is missing")
-        if os.path.exists(self.replica.data):
+        if exists(self.replica.data):
             os.rmdir(self.replica.data)
         give_file(owner, str(self.path))
         self.path.chmod(0o700)

@@ -19,7 +19,6 @@ Invariant: it advises lifting the fence only if no kvnode can have had a quorum.
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Sequence
 from dataclasses import replace
@@ -27,6 +26,7 @@ from shlex import quote
 from typing import NamedTuple
 
 from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.files.file_types import exists
 from kvnode.etcd_files.wal_tail import LogGapError
 from kvnode.live_migration.directory import (
     START_AGAIN,
@@ -100,10 +100,10 @@ def _may_have_writes(directory: MigrationDirectory) -> bool:
     Its WAL begins at the index of the fence, and stays empty until there is a leader. So any entry
     counts, and so does a WAL that can't be read.
     """
-    if not os.path.exists(directory.node.member):
+    if not exists(directory.node.member):
         # Before the cutover, the member is in `unfinished`. If it is in neither place, somebody has
         # removed it, and nothing shows what it had stored.
-        return not directory.unfinished.exists()
+        return not exists(directory.unfinished)
     last_of_etcd = directory.read(StageRecord).fence - 1
     disk = RealDisk()
     try:

@@ -33,6 +33,7 @@ from pathlib import Path
 
 from kvnode.base.errors import CallerError, ConfigError, KvnodeError
 from kvnode.base.failpoint import hit
+from kvnode.base.files.file_types import exists
 from kvnode.base.files.safe_paths import closing_fd
 from kvnode.config.node_config import Config
 from kvnode.etcd_files.data_directory import is_log_locked
@@ -105,14 +106,14 @@ class WaitingNode:
         """Returns "" once the node may start. Errors: CallerError if it never may."""
         directory = self._directory
         record = directory.maybe_read(StageRecord)
-        if not record and not directory.waiting.exists():
+        if not record and not exists(directory.waiting):
             raise CallerError(f"{directory.waiting} was removed while this node waited")
         if not record or record.stage in (Stage.FOLLOWING, Stage.READY):
             self._review_at = time.monotonic() + REVIEW_SECONDS
             return _BEFORE_THE_DECISION
         if record.stage == Stage.REFUSED:
             return f"waiting, because the migrator has refused to cut over: {record.why_refused}"
-        if not directory.unfinished.exists() and not directory.is_released():
+        if not exists(directory.unfinished) and not directory.is_released():
             raise CallerError(
                 f"{directory.node.member} is missing: to replace this member, disable its "
                 f"migrator, and delete {directory.waiting.parent} too"

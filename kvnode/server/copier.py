@@ -39,6 +39,7 @@ from kvnode._core.storage.lmdb_store import engine_version
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.files.atomic_file import private
+from kvnode.base.files.file_types import is_folder
 from kvnode.base.limits import KIB, MAP_BYTES_MIN, MIB
 from kvnode.base.system import system_calls
 from kvnode.base.system.priority import lower_thread_priority
@@ -140,7 +141,7 @@ def copy_stopped(folder: Path, target: Path) -> None:
 
 
 def _data_file(source: Path) -> Path:
-    return source / DATA if source.is_dir() else source
+    return source / DATA if is_folder(source) else source
 
 
 def _chunks(source: Path) -> Generator[memoryview, None, None]:
@@ -162,7 +163,7 @@ def _compact(source: Path, output: int) -> None:
     map_size = partial(fitting_map_bytes, _data_file(source), MAP_BYTES_MIN)
     try:
         with lmdb.open(
-            str(source), map_size=map_size(), subdir=source.is_dir(), readonly=True, create=False
+            str(source), map_size=map_size(), subdir=is_folder(source), readonly=True, create=False
         ) as env:
             while True:
                 try:

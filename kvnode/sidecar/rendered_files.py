@@ -29,6 +29,7 @@ from typing import NamedTuple
 from kvnode.base.backoff import Backoff
 from kvnode.base.errors import CallerError, UnavailableError
 from kvnode.base.files.atomic_file import atomic_file, mark_in_use, remove_leftovers, sync_and_close
+from kvnode.base.files.file_types import exists
 from kvnode.base.files.safe_paths import (
     Location,
     closing_fd,
@@ -174,7 +175,7 @@ class RenderedFiles:
                 _log.info("%s has revision %d", change.path, contents.revision)
 
     async def _replace(self, changes: list[_FileChange]) -> None:
-        was_due = self._reload_marker.exists()
+        was_due = exists(self._reload_marker)
         try:
             with ExitStack() as renames:
                 staged = {

@@ -39,6 +39,7 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.files.atomic_file import fsync_dir, rename_durably
+from kvnode.base.files.file_types import exists
 from kvnode.base.system import malloc
 from kvnode.storage import layout
 from kvnode.storage.database_copy import DatabaseCopy
@@ -176,7 +177,7 @@ class RetiredGeneration:
         """
         if self.thread is not None and self.thread.is_alive():
             return False
-        if self.has_tried_removal or not self.old.folder.exists():
+        if self.has_tried_removal or not exists(self.old.folder):
             return True
         self.thread = Thread(target=self._try_delete, name="retired", daemon=True)
         self.thread.start()

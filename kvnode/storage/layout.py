@@ -31,6 +31,7 @@ from pathlib import Path
 
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.files.atomic_file import rename_durably
+from kvnode.base.files.file_types import exists
 from kvnode.base.system.repeats import Repeats
 from kvnode.storage.disk.files import read_checked, remove_durably, write_checked
 from kvnode.storage.flush_position import FLUSHED, FlushPosition, read_flushed
@@ -102,7 +103,7 @@ def find_current(root: Path) -> int | None:
         )
     for number in set(generations(root)) - set(complete):
         # It may have been current, and a start would delete it as an interrupted build.
-        if (folder_of(root, number) / USE_LOCK).exists():
+        if exists(folder_of(root, number) / USE_LOCK):
             raise CorruptionError(
                 f"{root / CURRENT} is missing or corrupt, and generation {number} has no file "
                 f"{FLUSHED}: move it away if another one was in use, or {REPLACE_MEMBER}"
@@ -155,7 +156,7 @@ def remove_folder(folder: Path) -> None:
         # Without this file, a half-deleted folder can't be mistaken for a usable one.
         remove_durably(folder / FLUSHED)
         shutil.rmtree(folder, ignore_errors=True)
-    if folder.exists() and _repeats.should_log(folder):
+    if exists(folder) and _repeats.should_log(folder):
         log.warning(
             f"can't remove {folder}, which is no longer needed: check its files and the disk"
         )
@@ -167,7 +168,7 @@ def undo_install(folder: Path, current: int) -> None:
     Consensus then requests the installation again.
     """
     root = folder.parent
-    if (folder / RECEIVED).exists():
+    if exists(folder / RECEIVED):
         saved = read_flushed(folder)
         used = read_flushed(folder_of(root, current))
         if saved is not None and used is not None and saved.index > used.index:

@@ -31,6 +31,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
+from kvnode.base.files.file_types import exists
 from kvnode.base.system.system_calls import memfd_create
 from kvnode.storage.layout import DATA, LOCK
 
@@ -70,7 +71,7 @@ class ReaderTableLinks:
         if fresh:
             self.unlink(folder)
         # A crash or a repair leaves links to deleted generations. The newest may still be read.
-        dangling = sorted(link for link in self.run.glob(f"{_PREFIX}*[0-9]") if not link.exists())
+        dangling = sorted(link for link in self.run.glob(f"{_PREFIX}*[0-9]") if not exists(link))
         for link in dangling[:-1]:
             self.unlink(Path(link.name.removeprefix(_PREFIX)))
         link = database_link(self.run, folder)

@@ -32,6 +32,7 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.files.atomic_file import fsync_dir
+from kvnode.base.files.file_types import exists
 from kvnode.base.limits import MAP_BYTES_MAX, MAP_BYTES_MIN, MAP_QUOTA_FACTOR, QUOTA_BYTES_DEFAULT
 from kvnode.base.system import address_space
 from kvnode.base.system.clock import random_u64
@@ -119,7 +120,7 @@ def open_lmdb(
 
 def _check_length(path: Path, flushed: FlushPosition) -> None:
     """Reading a page after the end of the file would kill the process."""
-    if not path.exists():
+    if not exists(path):
         raise CorruptionError("the database is missing", str(path))
     size = path.stat().st_size
     if size < flushed.file_bytes:

@@ -22,6 +22,7 @@ from pathlib import Path
 from threading import Thread
 
 from kvnode.base.files.atomic_file import fsync_dir, private
+from kvnode.base.files.file_types import exists
 from kvnode.storage import layout
 from kvnode.storage.flush_position import FLUSHED
 
@@ -32,7 +33,7 @@ STAT_BLOCK_BYTES = 512
 
 def is_verified(folder: Path) -> bool:
     """Returns whether the generation in `folder` is verified."""
-    return (folder / layout.VERIFIED).exists()
+    return exists(folder / layout.VERIFIED)
 
 
 def set_verified(folder: Path, verified: bool) -> None:
@@ -51,7 +52,7 @@ def keep_previous(root: Path) -> None:
     """
     current = layout.folder_of(root, layout.current_generation(root) or layout.NO_GENERATION)
     previous = root / layout.PREVIOUS
-    if (previous / layout.DATA).exists():
+    if exists(previous / layout.DATA):
         return
     try:
         previous.mkdir(mode=0o700, exist_ok=True)

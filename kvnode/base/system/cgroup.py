@@ -31,7 +31,7 @@ def usable_cores(root: Path = Path("/")) -> float:
         limits = [len(os.sched_getaffinity(0))]
     for folder in folders("cpu", root):
         with suppress(OSError, ValueError):  # without a quota, cgroup v2 says "max"
-            if (folder / "cpu.max").exists():
+            if os.path.exists(folder / "cpu.max"):
                 quota_us, period_us = map(int, (folder / "cpu.max").read_text().split())
             else:
                 quota_us = int((folder / "cpu.cfs_quota_us").read_text())

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kvnode.base.errors import ConfigError, NewerFormatError
+from kvnode.base.files.file_types import is_folder
 from kvnode.cli import global_flags
 from kvnode.cli.fault import (
     EXIT_ARGS,
@@ -327,7 +328,7 @@ def _identity(name: str) -> object:
 
 
 def _check_output_file(flag: str, path: Path, *extensions: str) -> None:
-    if path.is_dir() or not path.parent.is_dir():
+    if is_folder(path) or not is_folder(path.parent):
         raise Fault(f"can't write {path}: name a file in a folder that exists", EXIT_IO)
     extension = path.suffix.lower()
     if extension not in extensions and _FORMAT_EXTENSION.fullmatch(extension):

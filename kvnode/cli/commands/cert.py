@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from kvnode.base.connections.peer_certificate import common_name
 from kvnode.base.extras import need
+from kvnode.base.files.file_types import is_folder
 from kvnode.base.limits import CA_VALID_DAYS, CERTIFICATE_VALID_DAYS, COMMON_NAME_BYTES_MAX
 from kvnode.base.text.log_text import log_text
 from kvnode.cli.fault import EXIT_ARGS, Fault
@@ -119,7 +120,7 @@ def list_command(args: Args) -> None:
     from kvnode.net.tls.certificates import certificates_in
 
     for given in map(Path, args.positional or [args.certs_dir]):
-        paths = sorted(given.rglob("*.crt")) if given.is_dir() else [given]
+        paths = sorted(given.rglob("*.crt")) if is_folder(given) else [given]
         if not paths:
             raise Fault(f"{given} has no .crt files", hint="name one: `kvnode cert list FILE`")
         for path in paths:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvnode.base.errors import REPLACE_MEMBER, SALVAGE, CorruptionError, DiskError
+from kvnode.base.files.file_types import exists, is_folder
 from kvnode.base.text.sizes import format_size
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault
 from kvnode.cli.flags import Args, command, positional
@@ -28,7 +29,7 @@ def verify(args: Args) -> int:
     """
     root = _given_directory(args)
     state = root / "member" / "state"
-    if not state.is_dir():
+    if not is_folder(state):
         raise Fault(f"{state} is missing: is {root} a kvnode data directory?", EXIT_ARGS)
     intact = _verify_small_files(root), _verify_state(root), _verify_wal(root)
     return 0 if all(intact) else EXIT_ERROR
@@ -143,8 +144,8 @@ wal = {"dump": wal_dump, "verify": wal_verify}
 def _given_directory(args: Args) -> Path:
     (directory,) = positional(args, 1, "one directory is needed", "give a node's data directory")
     path = Path(directory)
-    if not path.is_dir():
-        what = "is not a directory" if path.exists() else "does not exist"
+    if not is_folder(path):
+        what = "is not a directory" if exists(path) else "does not exist"
         raise Fault(f"{directory} {what}", EXIT_ARGS, "give a node's data directory")
     from kvnode.server.bootstrap.data_directory import refuse_etcd_dir, refuse_newer_format
     from kvnode.server.process import NodeLayout
@@ -160,12 +161,12 @@ def _wal_folder(root: Path) -> Path:
 
     layout = NodeLayout(str(root))
     try:
-        if Path(log_folder(layout)).is_dir():
+        if is_folder(log_folder(layout)):
             return Path(layout.wal)
     except DiskError as error:
         raise DiskError(_fitted(root, str(error))) from None
     if any(root.glob("*.seg*")) or any(root.glob("*.wal")) or root.name == "wal":
         return root
-    if Path(layout.state).is_dir():
+    if is_folder(layout.state):
         raise Fault(_fitted(root, f"{layout.wal} is missing: mount its disk, or {REPLACE_MEMBER}"))
     raise Fault(f"{layout.wal} is missing: is {root} a kvnode data directory?", EXIT_ARGS)

@@ -32,6 +32,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from kvnode.base.connections.peer_certificate import common_name
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.atomic_file import atomic_file, sync_and_close
+from kvnode.base.files.file_types import exists, is_folder
 from kvnode.base.files.safe_paths import locate
 from kvnode.base.limits import CA_VALID_DAYS, CERTIFICATE_VALID_DAYS
 from kvnode.net.tls.certificate_names import names_of
@@ -82,7 +83,7 @@ class CertificateFolder:
         """Creates what a member lacks, and the CAs if this is the first member."""
         for kind in (_SERVER, _PEER):
             is_unused = not any(self._files(sibling) for sibling in _KINDS if sibling.ca == kind.ca)
-            if is_unused and not self._ca_path(kind.ca).exists():
+            if is_unused and not exists(self._ca_path(kind.ca)):
                 self._key_for(self._ca_path(kind.ca), may_create=True)
             self._add(kind, name, hosts)
 
@@ -138,7 +139,10 @@ class CertificateFolder:
                     _write_public(path.with_name(original.name), original.read_bytes())
 
     def _files(self, kind: _Kind) -> list[Path]:
-        return sorted(self._path.glob(kind.pattern))
+        # glob would leave out a folder that it can't read, and its certificates would expire.
+        parent, _, name = kind.pattern.split("/")
+        folders = (self._path / parent).iterdir() if is_folder(self._path / parent) else ()
+        return sorted(filter(exists, (folder / name for folder in folders)))
 
     def _ca_path(self, ca: str) -> Path:
         return self._path / f"{ca}.crt"
@@ -146,7 +150,7 @@ class CertificateFolder:
     def _add(self, kind: _Kind, name: str, hosts: set[str]) -> None:
         path = self._path / kind.pattern.replace("*", name)
         key = self._key_for(path, may_create=True).public_key()
-        old = self._read_own(path, kind.ca) if path.exists() else None
+        old = self._read_own(path, kind.ca) if exists(path) else None
         new = self._sign(kind, name, key, hosts, old)
         if old is None:
             self._outcomes[path] = Outcome("created", path, new)
@@ -167,14 +171,14 @@ class CertificateFolder:
         default = lifetime_of(old) if old else timedelta(days=CERTIFICATE_VALID_DAYS)
         end = self._now + (self._valid_for or default)
         ca_path = self._ca_path(kind.ca)
-        if not ca_path.exists() or self._read_own(ca_path, kind.ca).not_valid_after_utc < end:
+        if not exists(ca_path) or self._read_own(ca_path, kind.ca).not_valid_after_utc < end:
             self._renew_ca(kind.ca)
         return self._authority(kind.ca).sign(name, key, hosts, kind.uses, end)
 
     def _renew_ca(self, ca: str) -> None:
         path = self._ca_path(ca)
         new = self._authority(ca).sign_itself(self._now + timedelta(days=CA_VALID_DAYS))
-        self._outcomes[path] = Outcome("renewed" if path.exists() else "created", path, new)
+        self._outcomes[path] = Outcome("renewed" if exists(path) else "created", path, new)
 
     def _authority(self, ca: str) -> Authority:
         if ca not in self._authorities:
@@ -247,7 +251,7 @@ def _write_key(path: Path, key: PrivateKey) -> None:
 
 
 def _write_public(path: Path, data: bytes) -> None:
-    old = path.read_bytes() if path.exists() else b""
+    old = path.read_bytes() if exists(path) else b""
     if b"PRIVATE KEY" in old:  # some programs want both in one file
         raise ConfigError(f"{path} holds a key, so it is not overwritten: move it away")
     if old != data:

@@ -24,6 +24,7 @@ from pathlib import Path
 from kvnode.base.errors import ConfigError
 from kvnode.base.failpoint import hit
 from kvnode.base.files.atomic_file import fsync_dir, rename_durably
+from kvnode.base.files.file_types import exists
 from kvnode.base.system import malloc
 from kvnode.config.node_config import Config
 from kvnode.server.bootstrap.data_directory import (
@@ -64,10 +65,10 @@ def migrate_in_place(config: Config) -> None:
             hit("migrated")
             _keep_original(data)
             hit("original_moved")
-        if not member.exists() and (migrated / "member").exists():
+        if not exists(member) and exists(migrated / "member"):
             rename_durably(migrated / "member", member)
             hit("member_moved")
-        if member.exists():
+        if exists(member):
             shutil.rmtree(unfinished)
 
 

@@ -27,6 +27,7 @@ from typing import NamedTuple
 
 from kvnode._core.mvcc.meta_values import applied_position
 from kvnode.base.errors import CallerError
+from kvnode.base.files.file_types import exists
 from kvnode.base.files.safe_paths import closing_fd
 from kvnode.base.integer_types import MemberID
 from kvnode.base.limits import MIB
@@ -123,7 +124,7 @@ def stopped_log(path: str) -> Iterator[Log]:
     """Locks a stopped member's data directory, and yields its WAL. Errors: KvnodeError, OSError."""
     layout = NodeLayout(os.path.abspath(path))
     refuse_etcd_dir(path)
-    if not os.path.exists(layout.identity):
+    if not exists(layout.identity):
         raise CallerError(f"{path} is not a member's data directory: {layout.identity} is missing")
     raw = read_identity_file(layout)  # Opening the WAL may repair it, so its format must be known.
     with stopped_member(layout), closing_fd(lock_log(layout)):
@@ -195,7 +196,9 @@ def read_survivor(path: str) -> Survivor:
                 known_starts=StartFiles(layout).load(),
                 fenced=fenced,
             )
-    except (OSError, KeyError, ValueError) as error:
+    except OSError as error:
+        raise CallerError(f"it can't be read ({error})") from None
+    except (KeyError, ValueError) as error:
         raise CallerError(f"it is not a member's data directory ({error})") from None
 
 

@@ -21,6 +21,7 @@ from io import FileIO
 from pathlib import Path
 
 from kvnode.base.files.atomic_file import private
+from kvnode.base.files.file_types import exists
 from kvnode.base.limits import KIB
 from kvnode.storage.disk.disk_space import DiskSpace
 
@@ -39,7 +40,7 @@ class ReserveFile:
         self.space = DiskSpace(str(member))
 
     def size(self) -> int:
-        return self.path.stat().st_size if self.path.exists() else 0
+        return self.path.stat().st_size if exists(self.path) else 0
 
     def spare_bytes(self) -> int:
         """Returns how much the file can give up (invariant 2)."""

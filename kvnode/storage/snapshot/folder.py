@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.base.errors import CorruptionError
+from kvnode.base.files.file_types import exists
 from kvnode.storage.disk.reserve_file import ReserveFile
 from kvnode.storage.layout import has_snapshot
 from kvnode.storage.snapshot.file_format import SnapshotID
@@ -30,7 +31,7 @@ class SnapshotFolder:
         Returns the index of a snapshot that is still being received, or 0.
         """
         shutil.rmtree(self.root / FOLDER, ignore_errors=True)
-        return remove_obsolete(self.root, applied) if self.root.exists() else 0
+        return remove_obsolete(self.root, applied) if exists(self.root) else 0
 
     def outgoing(self, name: SnapshotID) -> OutgoingFile:
         """Opens a file that the applier has written. Errors: OSError."""

@@ -39,6 +39,7 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import ConfigError, CorruptionError, DecodeError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.files.atomic_file import fsync_dir, private
+from kvnode.base.files.file_types import is_folder
 from kvnode.base.limits import MIB
 from kvnode.storage.disk import files
 from kvnode.storage.disk.disk_space import COPY_REMEDY, DiskSpace, require_space
@@ -246,7 +247,7 @@ class IncomingFolder:
 
 def folders(root: Path) -> list[Path]:
     """Returns the folders of incoming snapshots."""
-    return [path for path in root.iterdir() if path.name.endswith(INCOMING) and path.is_dir()]
+    return [path for path in root.iterdir() if path.name.endswith(INCOMING) and is_folder(path)]
 
 
 def remove_obsolete(root: Path, applied: int) -> int:

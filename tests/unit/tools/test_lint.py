@@ -125,6 +125,26 @@ def test_a_rename_by_pathlib_is_found(
 
 
 @pytest.mark.parametrize(
+    ("call", "findings"),
+    [
+        ("(folder / name).exists()", 1),
+        ("path.is_dir(follow_symlinks=False)", 1),
+        ("path.is_file()", 1),
+        ("entry.is_file()", 0),
+        ("Log.exists(disk, path)", 0),
+        ("exists(path)", 0),
+    ],
+)
+def test_a_query_of_pathlib_that_hides_errors_is_found(
+    call: str, findings: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checks, "ROOT", tmp_path)
+    (tmp_path / "kvnode").mkdir()
+    (tmp_path / "kvnode/a.py").write_text(call)
+    assert len(checks.check_file_types()) == findings
+
+
+@pytest.mark.parametrize(
     ("text", "is_found"),
     [
         ("# Returns NULL.\ncdef Node *find(int key) noexcept", True),

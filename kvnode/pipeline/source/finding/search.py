@@ -295,7 +295,7 @@ def _is_submodule(folder: str) -> bool:
     for parent in Path(folder).parents:
         with suppress(OSError):
             modules = parent / ".gitmodules"
-            if modules.is_file():
+            if os.path.isfile(modules):
                 listed = _SUBMODULE_PATH.findall(modules.read_bytes())
                 return os.fsencode(os.path.relpath(folder, parent)) in map(bytes.strip, listed)
     return False

@@ -32,6 +32,7 @@ from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.auth_epoch import is_enabled_in
 from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.files.file_types import exists, is_folder
 from kvnode.base.files.safe_paths import closing_fd
 from kvnode.base.limits import MAP_BYTES_MAX
 from kvnode.base.system import address_space
@@ -64,7 +65,7 @@ def locked_read_only(layout: NodeLayout) -> Iterator[None]:
     check_owners(layout)
     refuse_newer_format(layout)
     with ExitStack() as stack:
-        for path in filter(os.path.exists, (layout.lock, layout.wal)):
+        for path in filter(exists, (layout.lock, layout.wal)):
             fd = stack.enter_context(closing_fd(os.open(path, os.O_RDONLY)))
             try:
                 fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -107,7 +108,7 @@ def salvaged_store(
 
 def _database_file(layout: NodeLayout) -> Path:
     state = Path(layout.state)
-    generation = find_current(state) if state.is_dir() else None
+    generation = find_current(state) if is_folder(state) else None
     if generation is None:
         raise CallerError(f"{layout.data} is not a member's data directory: it has no database")
     refuse_other_format(layout.state)
@@ -127,7 +128,7 @@ def _doubts_from_small_files(path: Path, applied: int) -> Iterator[str]:
     with suppress(CorruptionError, OSError):
         if 0 < applied < require_flushed(path.parent).index:
             yield "the database has lost its last flush: any data may be missing or older"
-    if (path.parents[1] / QUARANTINE_FILE).exists():
+    if exists(path.parents[1] / QUARANTINE_FILE):
         yield "the member is in quarantine: any data may differ from that of its cluster"
 
 

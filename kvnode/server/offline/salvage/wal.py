@@ -28,6 +28,7 @@ from kvnode._core.wal.wal_records import (
     record_bytes,
 )
 from kvnode.base.errors import CallerError
+from kvnode.base.files.file_types import is_folder
 from kvnode.base.files.safe_paths import closing_fd
 from kvnode.raft.types import Entry
 from kvnode.storage.wal.state import LogState, Segment, decode_head, decode_snapshot, parse_name
@@ -51,7 +52,7 @@ class SalvagedWal:
         self._chained: int | None = None  # the last index, unless the chain has broken since
         self._marked: int | None = None  # what `_chained` was at the last sync mark
         self._may_be_replaced = False
-        names = sorted(os.listdir(folder)) if os.path.isdir(folder) else []
+        names = sorted(os.listdir(folder)) if is_folder(folder) else []
         segments = [segment for name in names if (segment := parse_name(folder, name))]
         for segment in segments:
             self._read_segment(segment)
