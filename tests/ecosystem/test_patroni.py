@@ -17,12 +17,14 @@ from pathlib import Path
 
 import pytest
 import yaml
+from cryptography import x509
 
 from kvnode.cli.main import run as ctl
 from tests.ecosystem import programs
 from tests.ecosystem.suite import Result, add_result, need
 from tests.ecosystem.targets import TARGETS, serve
 from tests.support.clients.users import FLAGS
+from tests.support.faults.certificate_chains import key_usage
 from tests.support.servers.authority import CLIENT, SERVER, Authority
 from tests.support.servers.process import Server, free_ports
 from tests.support.servers.programs import program
@@ -44,8 +46,14 @@ USERS = (
 @pytest.fixture(params=TARGETS)
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, dict[str, str]]]:
     """Yields the server's name and the etcd3 section of Patroni's configuration."""
-    ca = Authority(tmp_path)
-    own = ca.issue("server", uses=(SERVER, CLIENT), hosts=["127.0.0.1"])
+    # Patroni keeps Python's strict checks, which need key identifiers and the CA's key usage.
+    key_id = x509.SubjectKeyIdentifier(b"ca")
+    root = Authority(tmp_path).issue(
+        "root", uses=(), is_authority=True, own=True, more=[key_id, key_usage("key_cert_sign")]
+    )
+    ca = Authority(tmp_path, root=root)
+    issuer_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id)
+    own = ca.issue("server", uses=(SERVER, CLIENT), hosts=["127.0.0.1"], more=[issuer_id])
     # With authentication on, the JSON API rejects certificates that have a common name.
     client = ca.issue("client", cn="")
     flags = f"--cert-file={own.cert}", f"--key-file={own.key}", f"--trusted-ca-file={ca.root.cert}"
