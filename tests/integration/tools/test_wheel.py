@@ -90,7 +90,7 @@ class Installed:
     def __init__(self, folder: Path, dist: Path, extras: str) -> None:
         self.folder, self.bin = folder, folder / ".venv" / "bin"
         subprocess.run([sys.executable, "-m", "venv", "--without-pip", self.bin.parent], check=True)
-        for name in "bash", "ls", "tail":
+        for name in "bash", "ls", "tail", "uname":
             (self.bin / name).symlink_to(shutil.which(name) or name)
         self.env = {"PATH": str(self.bin), "PYTHONPATH": "", "LD_LIBRARY_PATH": ""}
         (wheel,) = dist.glob("*.whl")
