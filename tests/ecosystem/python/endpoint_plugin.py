@@ -13,8 +13,12 @@ HOST, PORT = os.environ["TEST_ENDPOINT"].split(":")
 with suppress(ImportError):
     import hypothesis
 
-    # Limit the examples, because each one runs etcdctl several times.
-    hypothesis.settings.register_profile("few", max_examples=12)
+    # Limit the examples, because each one runs etcdctl several times. They share one fixture.
+    hypothesis.settings.register_profile(
+        "few",
+        max_examples=12,
+        suppress_health_check=[hypothesis.HealthCheck.function_scoped_fixture],
+    )
     hypothesis.settings.load_profile("few")
 
 
