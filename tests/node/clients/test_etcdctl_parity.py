@@ -248,7 +248,7 @@ class Side:
         ]
         output = self._masked(out.decode("utf-8", "backslashreplace"))
         if command.startswith(("lease", "member")):
-            output = re.sub(r"\b([0-9a-f]{15,16}|\d{17,20})\b", "ID", output)
+            output = re.sub(r"\b([0-9a-f]{12,16}|\d{17,20})\b", "ID", output)
         if command.startswith("member"):  # members are ordered by id, which varies
             output = " ".join(sorted(re.findall(r"[\w:/.]+", output)))
             # kvnode's command adds the reason to etcd's text.
