@@ -12,7 +12,6 @@ from __future__ import annotations
 import http.client
 import itertools
 import json
-import ssl
 import statistics
 import tempfile
 import time
@@ -28,6 +27,7 @@ import grpc
 
 from kvnode.proto import rpc_pb2
 from tests.deploy.kubernetes import SECONDS_MAX, ApiServer, run
+from tests.support.servers.authority import client_context
 from tests.support.servers.etcd import Etcd
 from tests.support.servers.process import Server
 from tests.support.servers.programs import program
@@ -215,7 +215,7 @@ class Actors:
             server.host,
             server.port,
             timeout=SECONDS_MAX,
-            context=ssl.create_default_context(cafile=server.ca.root.cert),
+            context=client_context(server.ca.root.cert),
         )
         self._leases, self._started, self._numbers = [], set(), itertools.count(1)
         for number in range(NODES):

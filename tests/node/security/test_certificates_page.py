@@ -19,7 +19,7 @@ import pytest
 
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from tests.support.clients.binding import HELLO, HELLO_OK, MESSAGE
-from tests.support.servers.authority import Authority
+from tests.support.servers.authority import Authority, client_context
 from tests.support.servers.etcd import find
 from tests.support.servers.node import ROOT, Node, _is_ready
 from tests.support.servers.process import Server, free_ports, move_ports
@@ -148,7 +148,7 @@ def test_only_the_last_step_of_changing_the_ca_ends_open_connections(tmp_path: P
     files = f"--cert-file={own.cert}", f"--key-file={own.key}", f"--trusted-ca-file={trusted}"
     node, (port,) = Node(tmp_path / "data", "--client-cert-auth", *files), free_ports(1)
     node.argv += ["--listen-client-urls", f"http://{node.address},https://127.0.0.1:{port}"]
-    context = ssl.create_default_context(cafile=new.root.cert)
+    context = client_context(new.root.cert)
     context.load_cert_chain(stolen.cert, stolen.key)
 
     def connect() -> closing[HTTPSConnection]:
