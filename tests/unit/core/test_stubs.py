@@ -39,6 +39,9 @@ def is_harmless(finding: str, modules: list[str]) -> bool:
     owner, _, name = path.rpartition(".")
     if name in ("__init__", "__buffer__"):  # They stand for __cinit__ and __getbuffer__.
         return True
+    # Python invents the signature `(self)` for a compiled function without parameters.
+    if problem == 'is inconsistent, stub does not have parameter "self"':
+        return owner in modules
     # Cython adds special names. stubtest recognizes an import only if the object names its module.
     return problem == "is not present in stub" and (
         name.startswith("__") or (owner in modules and not is_own_callable(owner, name))
