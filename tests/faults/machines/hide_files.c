@@ -41,6 +41,10 @@ WRAP(stat64)
 WRAP(lstat)
 WRAP(lstat64)
 
+/* A program that was built for glibc before 2.33, such as conda-forge's Python, calls these. */
+int __xstat64(int version, const char *path, long status) { return stat64(path, status, 0); }
+int __lxstat64(int version, const char *path, long status) { return lstat64(path, status, 0); }
+
 /* A hidden path can't be a Unix socket, as on a Windows drive. */
 int bind(int fd, const struct sockaddr_un *address, unsigned size) {
   int (*real)(int, const void *, unsigned) = dlsym(RTLD_NEXT, "bind");

@@ -30,10 +30,11 @@ pytestmark = [
 FATAL_CALLS = [*REQUIRED_CALLS, "clone"]
 OPTIONAL_CALLS = [
     "fadvise64", "fstatfs", "getpriority", "getrusage", "io_uring_enter", "io_uring_setup",
-    "link", "madvise", "mremap", "sched_yield", "setpriority", "statx", "sync_file_range",
-    "sysinfo", "timer_create", "timer_delete", "timer_settime",
+    "link", "linkat", "madvise", "mremap", "open", "sched_yield", "setpriority", "statx",
+    "sync_file_range", "sysinfo", "timer_create", "timer_delete", "timer_settime",
 ]  # fmt: skip
 UNTESTED_CALLS = ["exit", "exit_group", "restart_syscall"]  # no program can handle their failure
+UNTESTED_CALLS += ["lstat", "stat"]  # conda-forge's Python examines all paths with these
 
 FATAL_FILES = ["/proc/self", "/proc/self/fd/*", "/proc/self/maps", "/proc/self/statm"]
 OPTIONAL_FILES = [
@@ -43,7 +44,10 @@ OPTIONAL_FILES = [
     "/proc/self/status", "/proc/self/task", "/proc/version_signature", "/sys/fs/cgroup/*",
 ]  # fmt: skip
 # The C library opens these itself, where a preloaded library can't step in.
-LIBC_FILES = ["/proc/sys/vm/overcommit_memory", "/sys/devices/system/cpu/online"]
+LIBC_FILES = [
+    "/proc/mounts", "/proc/self/stat", "/proc/sys/vm/overcommit_memory",
+    "/sys/devices/system/cpu/online",
+]  # fmt: skip
 
 Hide = Callable[..., list[str]]
 
@@ -70,7 +74,7 @@ def fail(folder: Path, calls: str, error: str = "ENOSYS") -> list[str]:
 
 
 def test_the_lists_are_complete(tmp_path: Path) -> None:
-    """The lists are from Debian 12 and Python 3.11. Other libraries may make further calls."""
+    """The lists are from Debian 12 and Python 3.14. Other libraries may make further calls."""
     require("etcd")
     etcd = Etcd(tmp_path / "etcd", *tour.FLAGS)
     etcd.argv[:0] = tour.strace(tmp_path / "etcd.trace")
