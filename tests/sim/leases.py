@@ -8,7 +8,7 @@ revokes, always on that leader's own clock:
    keep-alives does not count.
  - No checkpoint would let the next leader end it before then.
  - A lease without keep-alives expires within its TTL plus LATE_US_MAX, once the leader is stable
-   and all its gateways run.
+   and commits, and all its gateways run.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ GATEWAY_STALL_SECONDS = 1.5  # the same for a gateway that has carried keep-aliv
 GATEWAY_STALL_SECONDS_MAX = 59  # the lessor may ignore a gateway after this
 LATE_US_MAX = 5 * SECOND
 POLL_US = 100 * MS  # shorter than any freeze, so that each one is noticed
-COMMITTING_US = SECOND  # a stable leader has had a write acknowledged within this time
+COMMITTING_US = SECOND  # a stable leader has shown within this time that it commits
 
 Clocks = dict[int, int]
 """A moment, as the microseconds on each member's own clock."""
@@ -79,6 +79,7 @@ class LeaseChecks:
         self.stored: set[int] = set()  # the log has their grants, and they may still exist
         self.leadership: object = None
         self.stable_since = 0  # on the leader's clock
+        self.committed_at = 0  # when the leader's whole log was committed, once clients had ended
         self.read_at: Clocks = {}  # when `lease_times` was last called
         self.paused_us: Counter[int] = Counter()  # by member
         self.answering: set[int] = set()  # the members that have answered a `probe`
@@ -230,7 +231,10 @@ class LeaseChecks:
         if leader is None or leader.link is None or not leader.link.on_time():
             return None
         running = [g for g in leader.gateways.values() if g.loop.is_running and g.is_serving]
-        is_committing = sim.ended or sim.world.now - sim.written_at < COMMITTING_US
+        # Even after the last fault, a quorum may have to wait for a snapshot.
+        if sim.ended and leader.node.log.committed == leader.node.log.last_index:
+            self.committed_at = sim.world.now
+        is_committing = sim.world.now - max(sim.written_at, self.committed_at) < COMMITTING_US
         if len(running) < leader.gateway_count or not is_committing or leader.lacks_space:
             return None
         return leader.node, leader.node.term, leader.link, running
