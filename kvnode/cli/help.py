@@ -34,7 +34,7 @@ _MORE = """\
 kvnode COMMAND --help   shows examples and flags; start with `serve` and `put`
 kvnode help --all       lists all commands, also for clusters, users and locks"""
 _CONNECTING = "`kvnode options` lists the flags for connecting, such as --endpoints and --user."
-_PARAGRAPH = re.compile(r"(?:<<'END'.*?\nEND|.)+?(?:\n\n|\Z)", re.DOTALL)
+_PARAGRAPH = re.compile(r".(?:<<'END'.*?\nEND|(?!\n\n).)*+(?:\n\n|\Z)", re.DOTALL)
 """Text up to an empty line. The empty lines inside a shell's here-document don't count."""
 
 

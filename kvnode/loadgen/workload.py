@@ -226,7 +226,7 @@ def _resolve(field: str, value: Any, nodes: Any) -> Any:
         return [_resolve(field, item, nodes) for item in value]
     if not isinstance(value, str):
         return value
-    if per_node := re.fullmatch(r"(\d+\.?\d*) per node", value):
+    if per_node := re.fullmatch(r"(\d++\.?\d*) per node", value):
         if not isinstance(nodes, int) or nodes < 1:
             raise ValueError(f"`{value}` needs a number of `nodes`")
         amount = round(float(per_node[1]) * nodes, 9)

@@ -70,7 +70,7 @@ def cause_of(error: Exception) -> FailureCause:
         for sign, text in faults.items():
             if sign in details:
                 return FailureCause(text, fault_kind)
-    if invalid := re.search(r"InvalidCertificate\( (?:Other\w*\( )*(\w+)", details):
+    if invalid := re.search(r"InvalidCertificate\( (?:Other\w*\( )*+(\w+)", details):
         return FailureCause(f"the server's certificate is invalid: {invalid[1]}", kind)
     messages = re.findall(r'(?:message|error): "([^"]+)"', details)  # from the operating system
     text = ": ".join([summary, *messages[-1:]])

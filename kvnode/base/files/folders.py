@@ -14,7 +14,7 @@ from kvnode.base.text.log_text import hide_passwords
 LOST_AND_FOUND = "lost+found"
 """A new ext4 volume has this folder. Usually only root can read it."""
 
-_TIME_OF_DAY = r"\d\d(:\d\d)+(?!\d)"
+_TIME_OF_DAY = r"\d\d(:\d\d(?!\d))++"
 _REMOTE = r"""(?ix)
       [^/]*:                        # s3:bucket, host:folder
     | .*://

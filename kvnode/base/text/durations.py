@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-_DURATION = re.compile(r"(\d+(?:\.\d*)?|\.\d+)([a-zµ]+)", re.ASCII)
+_DURATION = re.compile(r"((?<!\d)\d+(?:\.\d*)?|\.\d+)([a-zµ]+)", re.ASCII)
 _SECONDS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _SECONDS_WITH_DAYS = _SECONDS | {"d": 86400.0, "w": 604800.0}
 

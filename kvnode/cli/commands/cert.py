@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 _LABEL = r"(?!-)[a-z0-9_-]{1,63}(?<!-)"
 # A last label of only digits is a mistyped address.
-_HOST_NAME = re.compile(rf"(?=.{{1,253}}$)(\*\.)?({_LABEL}\.)*(?![0-9]+$){_LABEL}")
+_HOST_NAME = re.compile(rf"(?=.{{1,253}}$)(\*\.)?({_LABEL}\.)*+(?![0-9]+$){_LABEL}")
 _EXAMPLE = "`kvnode cert create --members n1=10.0.0.1,n1=n1.example.org,n2=10.0.0.2 --users root`"
 
 _FOLDER = Flag("certs-dir", "The directory of the certificates", "certs", metavar="DIR")

@@ -29,7 +29,7 @@ from kvnode.cli.output.stdio import write_line
 from kvnode.client import messages
 from kvnode.client.results import TxnResult
 
-_QUOTED = r'"(?:[^"\\]|\\.)*"'
+_QUOTED = r'"(?:[^"\\]|\\.)*+"'
 _WORDS = re.compile(rf"{_QUOTED}|'[^']*'|[^'\"\s]\S*[^'\"\s]?")
 _COMPARE = re.compile(rf"([^(]*)\(({_QUOTED}|`[^`]*`)\)\s*(\S+)\s+({_QUOTED}|`[^`]*`)")
 _ESCAPE = re.compile(rb"\\(x[0-9a-fA-F]{2}|[0-7]{3}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|.?)", re.DOTALL)

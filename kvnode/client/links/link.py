@@ -117,7 +117,7 @@ class OutageLog:
         self._last_round_at = now
         self._rounds += 1
         last_round = list(self._reasons)[-address_count:]
-        reasons = {re.sub(r"\S+://\S+|[\d.]+", "", reason): reason for reason in last_round}
+        reasons = {re.sub(r"(?<!\S)\S+://\S+|[\d.]+", "", reason): reason for reason in last_round}
         is_new = len(self._logged) < REASONS_MAX and not self._logged.issuperset(reasons)
         if self._rounds > 2 and (is_new or now >= self._warn_at):
             self._warn_at = now + OUTAGE_WARNINGS.limit(self._warnings)

@@ -38,7 +38,7 @@ OUTAGE_WAIT_SECONDS = 0.5
 _ADDRESS = re.compile(
     r"(?:\[(?P<ipv6>[0-9a-fA-F:.]+)\]|(?P<host>[\w.-]+)):(?P<port>\d{1,5})", re.ASCII
 )
-_DNS_NAME = re.compile(r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
+_DNS_NAME = re.compile(r"[\w-]{1,63}(?:\.[\w-]{1,63})*+\.?", re.ASCII)
 
 
 def entry_for(name: str, address: str, dns: str, dns_path: str, ttl: int) -> dict[str, str]:

@@ -42,7 +42,7 @@ ACCEPT_AGAIN_SECONDS = 0.1
 
 # libzmq gives other characters a meaning, such as `;` and `*`, and Python's resolver raises
 # UnicodeError for an empty or long label.
-_HOST_NAME = re.compile(r"(?=.{1,254}$)([\w-]{1,63}(\.|$))+", re.ASCII)
+_HOST_NAME = re.compile(r"(?=.{1,254}$)([\w-]{1,63}(\.|$))++", re.ASCII)
 
 
 def host_to_look_up(url: str) -> str | None:
