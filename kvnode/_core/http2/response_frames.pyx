@@ -27,6 +27,11 @@ from kvnode._core.http2.stream_state cimport (
     has_finished,
 )
 
+cdef extern from "<nghttp2/nghttp2.h>":
+    int32_t nghttp2_submit_headers(
+        nghttp2_session *, uint8_t, int32_t, const void *, const nghttp2_nv *, size_t, void *
+    )
+
 cdef const char **STATUS_TEXT = [
     b"0",
     b"1",
@@ -129,13 +134,22 @@ cdef bint submit_output(nghttp2_session *session, Stream *stream) noexcept:
 
 
 cdef int submit_web_headers(nghttp2_session *session, Stream *stream, list headers) except -1:
-    """Starts the response to a web request with these (name, value) pairs."""
+    """Starts the response to a web request with these (name, value) pairs.
+
+    The first is the status. With 1xx they are an interim response, and the final one follows.
+    """
     cdef vector[nghttp2_nv] fields
     cdef bytes name, value
     for name, value in headers:
         fields.push_back(nghttp2_nv(name, value, len(name), len(value), NGHTTP2_NV_FLAG_NONE))
-    nghttp2_submit_response(session, stream.id, fields.data(), fields.size(), &provider)
-    stream.response = SUBMITTED
+    _, status = headers[0]
+    if status.startswith(b"1"):
+        nghttp2_submit_headers(
+            session, NGHTTP2_FLAG_NONE, stream.id, NULL, fields.data(), fields.size(), NULL
+        )
+    else:
+        nghttp2_submit_response(session, stream.id, fields.data(), fields.size(), &provider)
+        stream.response = SUBMITTED
     return 0
 
 

@@ -73,7 +73,10 @@ cdef class WebCall:
         return data
 
     def start(self, int status, list headers not None) -> None:
-        """Sends the response's status and its [(name, value)] headers."""
+        """Sends the response's status and its [(name, value)] headers.
+
+        A status of 1xx is interim, so another call must follow.
+        """
         cdef Stream *stream = self.http2.find(self.call)
         if stream != NULL:
             fields = [

@@ -125,6 +125,11 @@ cdef list tokens_of(dict headers, bytes name):
     return [] if value is None else [token.strip() for token in value.lower().split(b",")]
 
 
+def expects_continue(dict headers not None) -> bool:
+    """Returns whether a client asks for `100 Continue` before it sends the body."""
+    return b"100-continue" in tokens_of(headers, b"expect")
+
+
 cdef bytes without_origin(bytes target):
     """Removes the scheme and the host from a request target."""
     if not target.startswith(b"/"):
@@ -164,7 +169,7 @@ cdef class RequestHead:
         if b"upgrade" in connection:
             self.wants_websocket = b"websocket" in tokens_of(self.headers, b"upgrade")
         if self.headers.get(b"expect"):
-            if b"100-continue" not in tokens_of(self.headers, b"expect"):
+            if not expects_continue(self.headers):
                 raise HttpError(417, "unknown expectation")
             self.awaits_continue = self.has_body and not self.is_http10
 

@@ -16,7 +16,7 @@ cdef class HttpResponse:  # in the order of the dataclass
 cdef class Exchange:
     cdef public Request request
     cdef public object holder, response
-    cdef public bint is_body_taken, is_half_closed, is_gone
+    cdef public bint is_body_taken, awaits_continue, is_half_closed, is_gone
     cdef object _added_headers, _steps, _reader
     cdef Py_ssize_t _charged_bytes
     cdef bint _is_running
@@ -32,6 +32,7 @@ cdef class Exchange:
     cpdef run(self, app)
     cpdef on_input(self)
     cdef _resume(self)
+    cpdef bytes _take_input(self)
     cpdef _send_head(self, status, list headers)
     cpdef _on_step_end(self)
     cpdef _on_served(self)

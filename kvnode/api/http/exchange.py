@@ -101,6 +101,8 @@ class Exchange:
         self.response = ResponseState.UNSENT
         self.is_body_taken = False
         """`take` has returned the end of the body."""
+        self.awaits_continue = False
+        """The client is waiting for `100 Continue` before it sends the body."""
         self.is_half_closed = False
         """The client has stopped sending, but may still be reading."""
         self.is_gone = False
@@ -113,8 +115,14 @@ class Exchange:
     # --- for the application --------------------------------------------------------------------
 
     def take(self) -> bytes:
-        """Return the part of the body that has arrived, or a WebSocket's next message as a line."""
-        raise NotImplementedError
+        """Return the part of the body that has arrived, or a WebSocket's next message as a line.
+
+        The first call asks for the body if the client waits for that.
+        """
+        if self.awaits_continue and self.response is ResponseState.UNSENT:
+            self.awaits_continue = False
+            self._send_continue()
+        return self._take_input()
 
     def read_with(self, reader: Callable[[], None]) -> None:
         """Call `reader` now, and whenever there is more to `take`, until the steps end."""
@@ -217,6 +225,12 @@ class Exchange:
             self.holder.add(-self._charged_bytes)
             self.holder.message_done()
             self._on_served()
+
+    def _take_input(self) -> bytes:
+        raise NotImplementedError
+
+    def _send_continue(self) -> None:
+        raise NotImplementedError
 
     def _send_head(self, status: int, headers: list[Header]) -> None:
         raise NotImplementedError

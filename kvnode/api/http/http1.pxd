@@ -24,10 +24,10 @@ cdef class _Connection:
 cdef class Http1Exchange(Exchange):
     cdef public _Connection connection
     cdef public bytes body, unsent
-    cdef public bint http10, keep_alive, awaits_continue, chunked, in_chunk
+    cdef public bint http10, keep_alive, chunked, in_chunk
 
     cpdef feed(self, bytes data)
-    cpdef bytes take(self)
+    cpdef bytes _take_input(self)
     cpdef bint is_writable(self)
     cpdef _send_head(self, status, list headers)
     cpdef write(self, bytes data, Py_ssize_t chunk_bytes_left=*)

@@ -15,7 +15,7 @@ import asyncio
 from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode._core.http2.web_calls import WebCall
 from kvnode._core.shared import connection_errors, metrics, refusals
-from kvnode._core.web.http1_parser import join_headers
+from kvnode._core.web.http1_parser import expects_continue, join_headers
 from kvnode.api.http.exchange import App, Exchange, Header, Request, ResponseState, text_response
 from kvnode.base.limits import HTTP_STALL_SECONDS
 
@@ -31,6 +31,7 @@ class Http2Exchange(Exchange):
         self.holder.count_as_client(call.peer, is_connection=False)
         self.call = call
         self.is_gone = call.gone
+        self.awaits_continue = not call.whole and expects_continue(headers)
         self.is_wake_due = False
         self.stall_timer: asyncio.TimerHandle | None = None
         call.listen(self.wake)
@@ -61,7 +62,10 @@ class Http2Exchange(Exchange):
             self.stall_timer.cancel()
             self.stall_timer = None
 
-    def take(self) -> bytes:
+    def _send_continue(self) -> None:
+        self.call.start(100, [])
+
+    def _take_input(self) -> bytes:
         self.is_body_taken = self.call.whole
         return self.call.take()
 

@@ -14,7 +14,7 @@ cdef class WebSocket(Exchange):
     cdef _flush(self)
     cdef _control_reading(self)
     cdef _on_frame(self, frame)
-    cpdef bytes take(self)
+    cpdef bytes _take_input(self)
     cpdef bint is_writable(self)
     cpdef write(self, bytes data, Py_ssize_t chunk_bytes_left=*)
     cpdef end(self)

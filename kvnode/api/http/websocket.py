@@ -268,7 +268,7 @@ class WebSocket(Exchange):
             refusal.headers[name.decode()] = value.decode("latin-1")
         self.transport.write(refusal.serialize() + response.body)
 
-    def take(self) -> bytes:
+    def _take_input(self) -> bytes:
         if not self.messages:
             return b""
         message = self.messages.popleft()

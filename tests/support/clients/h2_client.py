@@ -43,6 +43,7 @@ def message(data: bytes, flag: int = 0) -> bytes:
 class Answer:
     """Everything that the client has received on one stream."""
 
+    interim_statuses: list[str] = field(default_factory=list)
     headers: dict[str, str] = field(default_factory=dict)
     trailers: dict[str, str] = field(default_factory=dict)
     data: bytearray = field(default_factory=bytearray)
@@ -171,6 +172,8 @@ class Pair:
             answer = self.answers.setdefault(stream, Answer())
             if isinstance(event, h2.events.ResponseReceived):
                 answer.headers = dict(event.headers)
+            elif isinstance(event, h2.events.InformationalResponseReceived):
+                answer.interim_statuses.append(dict(event.headers)[":status"])
             elif isinstance(event, h2.events.TrailersReceived):
                 answer.trailers = dict(event.headers)
             elif isinstance(event, h2.events.DataReceived):

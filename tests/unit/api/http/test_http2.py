@@ -121,6 +121,42 @@ def test_a_request_and_its_response() -> None:
     serve(echo, case)
 
 
+@pytest.mark.parametrize("expectation", ["100-continue", "100-Continue"])
+def test_a_client_that_waits_for_100_continue_gets_it_once(expectation: str) -> None:
+    async def case(site: Site) -> None:
+        pair = site.connect()
+        stream = pair.open("/", ("expect", expectation), content_type="")
+        answer = pair.answers[stream]
+        await site.until(pair, lambda: answer.interim_statuses)
+        assert not answer.headers
+        pair.send(stream, b"body", end=True)
+        await site.until(pair, lambda: answer.ended)
+        assert answer.interim_statuses == ["100"]
+        assert (answer.headers[":status"], answer.data) == ("203", b"body")
+
+    serve(echo, case)
+
+
+def test_no_100_continue_unless_it_is_expected_and_the_body_is_wanted() -> None:
+    async def case(site: Site) -> None:
+        pair = site.connect()
+        expect = ("expect", "100-continue")
+        refused = pair.answers[pair.open("/refused", expect, content_type="")]
+        await site.until(pair, lambda: refused.reset is not None)
+        unasked = await site.request(pair, "POST", "/", b"body")
+        empty = await site.request(pair, "POST", "/", b"", expect)
+        for answer, status in (refused, "404"), (unasked, "203"), (empty, "203"):
+            assert (answer.interim_statuses, answer.headers[":status"]) == ([], status)
+
+    def app(exchange: Exchange) -> Steps[None]:
+        if exchange.request.path == "/refused":
+            exchange.respond(HttpResponse(404))
+        else:
+            yield from echo(exchange)
+
+    serve(app, case)
+
+
 def test_calls_and_requests_share_a_connection() -> None:
     async def case(site: Site) -> None:
         pair = site.connect()
