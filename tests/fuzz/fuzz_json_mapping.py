@@ -12,7 +12,7 @@ import pytest
 from google.protobuf import message as protobuf
 
 from kvnode._core.web import json_decoder, json_encoder
-from kvnode._core.web.json_decoder import JsonError
+from kvnode._core.web.json_scanner import JsonError
 from kvnode._core.web.json_schema import table_of
 from kvnode.base.errors import DecodeError
 from kvnode.proto import rpc_pb2

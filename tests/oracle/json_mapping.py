@@ -12,7 +12,8 @@ from google.protobuf import json_format
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from kvnode._core.web.json_decoder import JsonError, JsonObject, parse_at, skip_blanks
+from kvnode._core.web.json_decoder import JsonObject, parse
+from kvnode._core.web.json_scanner import JsonError
 
 NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 
@@ -24,11 +25,7 @@ def encode(message: Message) -> bytes:
 
 def decode(kind: type[Message], body: bytes) -> Message:
     """Raises JsonError. Only for a syntax error does it have etcd's text."""
-    text = body.decode("utf-8", "surrogateescape")
-    start = skip_blanks(text, 0)
-    if start == len(text):
-        return kind()
-    value, _ = parse_at(text, start)
+    value = parse(body)
     try:
         return kind(**read_object(kind.DESCRIPTOR, value))
     except (ValueError, InvalidOperation) as error:

@@ -5,7 +5,8 @@ It reads what json_encoder writes. It also accepts lowerCamelCase names, plain n
 unpadded base64, and numbers for enum values. `null` means that a field is absent.
 
 The input is untrusted. Python's `json` parses it, and this module walks the resulting objects, so
-nothing here reads through a pointer. The caller limits the number of values before that.
+nothing here reads through a pointer. The caller limits the number of values before that. If the
+syntax is invalid, json_scanner says why.
 
 Invariants:
   1. No part of a value is dropped silently. Invalid base64, a number that is out of range or has a
@@ -14,6 +15,7 @@ Invariants:
   2. As in etcd, unknown fields and enum names are ignored, as is anything after the first value in
      the body of a unary call.
   3. The work is linear in the input, however deeply its messages nest. They nest at most DEPTH_MAX.
+  4. Invalid input costs no more than valid input of its size, so an error quotes little of it.
 """
 
 import json
@@ -35,23 +37,12 @@ from kvnode._core.bytes.buf cimport kv_varint_write
 from kvnode._core.bytes.protobuf_fields cimport WIRE_DELIMITED, WIRE_VARINT
 from kvnode._core.web.json_schema cimport *
 
-from kvnode.base.errors import DecodeError
+from kvnode._core.web.json_scanner import JsonError, check_syntax
 
 cdef enum:
     VARINT_BYTES_MAX = 10
     PIECES_PER_STEP = 4096
-
-
-class JsonError(DecodeError):
-    """The body is not valid JSON, or does not match the message type."""
-
-    def __init__(self, text):
-        # Bytes of the body that are not UTF-8 appear in the text as unpaired surrogates.
-        super().__init__(text.encode(errors="replace").decode())
-
-
-class IncompleteError(JsonError):
-    """More text could complete the value."""
+    QUOTED_CHARACTERS_MAX = 1024  # of a value in the text of an error
 
 
 # --- syntax ---------------------------------------------------------------------------------------
@@ -70,7 +61,7 @@ class JsonObject(list):
 
 
 def _refuse_constant(text):
-    raise JsonError(f"invalid character '{text.lstrip('-')[0]}' looking for beginning of value")
+    raise ValueError(f"{text} is not JSON")
 
 
 _json = json.JSONDecoder(
@@ -79,66 +70,33 @@ _json = json.JSONDecoder(
     parse_float=JsonNumber,
     parse_constant=_refuse_constant,
 )
-_STRING = re.compile(r'"(?:[^"\\]|\\.)*"')
 _NOT_BLANK = re.compile(r"[^ \t\r\n]")
 _NUMBER = re.compile(r"(-?)(0|[1-9]\d*)(?:\.(\d+))?(?:[eE]([+-]?\d+))?", re.ASCII)
 _DIGITS_MAX = 64  # converting longer numbers would take too long
 _URL_SAFE = str.maketrans("-_", "+/")
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
-_BEFORE_KEY = "looking for beginning of object key string"
-# Go's wording for each of Python's syntax errors.
-_GO_CONTEXTS = {
-    "Expecting property name enclosed in double quotes": _BEFORE_KEY,
-    "Illegal trailing comma before end of object": _BEFORE_KEY,
-    "Illegal trailing comma before end of array": "looking for beginning of value",
-    "Expecting value": "looking for beginning of value",
-    "Expecting ',' delimiter": "after object key:value pair",
-    "Expecting ':' delimiter": "after object key",
-}
 
 
 def _first_token(value) -> str:
     """Returns the first token of a parsed value, for an error message."""
     if isinstance(value, list):
         return "{" if isinstance(value, JsonObject) else "["
+    if isinstance(value, str) and len(value) > QUOTED_CHARACTERS_MAX:
+        value = type(value)(value[:QUOTED_CHARACTERS_MAX] + "...")
     return str(value) if isinstance(value, JsonNumber) else json.dumps(value, ensure_ascii=False)
 
 
-def _in_array(text: str) -> bool:
-    """Returns whether the innermost unclosed bracket of `text` starts an array."""
-    unclosed = ""
-    for bracket in re.findall(r"[][{}]", _STRING.sub("", text)):
-        unclosed = unclosed + bracket if bracket in "[{" else unclosed[:-1]
-    return unclosed.endswith("[")
-
-
-def _syntax_error(text: str, error) -> JsonError:
-    """Translates Python's error into the one that Go's decoder reports."""
-    at = error.pos
-    partial_literal = text.startswith(("t", "f", "n", "-"), at) and len(text) - at < len("false")
-    if at >= len(text) or error.msg.startswith("Unterminated") or partial_literal:
-        return IncompleteError("unexpected EOF")
-    context = _GO_CONTEXTS.get(error.msg, "in string literal")
-    if error.msg.startswith("Illegal trailing comma"):
-        at = skip_blanks(text, at + 1)
-    elif error.msg == "Expecting ',' delimiter" and _in_array(text[:at]):
-        context = "after array element"
-    character = text[at].replace("'", r"\'")
-    return JsonError(f"invalid character '{character}' {context}")
-
-
-def skip_blanks(text: str, start: int) -> int:
-    """Returns the first position from `start` on that is not whitespace."""
-    match = _NOT_BLANK.search(text, start)
-    return match.start() if match else len(text)
-
-
-def parse_at(str text not None, Py_ssize_t start) -> tuple:
-    """Returns the JSON value at `start`, and the position of its end. Raises JsonError."""
+cpdef parse(bytes body):
+    """Returns the first JSON value of a body, or an empty object. Raises JsonError."""
+    text = body.decode("utf-8", "surrogateescape")
+    first = _NOT_BLANK.search(text)
+    if first is None:
+        return JsonObject()
     try:
-        return _json.raw_decode(text, start)
-    except json.JSONDecodeError as error:
-        raise _syntax_error(text, error) from None
+        return _json.raw_decode(text, first.start())[0]
+    except ValueError:
+        check_syntax(body)  # it raises the error that etcd reports
+        raise
     except RecursionError:
         raise JsonError("exceeded max depth") from None
 
@@ -283,16 +241,8 @@ cdef Py_ssize_t add_message(list pieces, MessageTable table, pairs, int depth) e
     return size
 
 
-def decode_at(MessageTable table not None, str text not None, Py_ssize_t start) -> tuple:
-    """Converts the value at `start`. Returns the message and the end position. Raises JsonError."""
-    value, end = parse_at(text, start)
-    pieces = []
-    add_message(pieces, table, value, depth=0)
-    return b"".join(pieces), end
-
-
 def decode(MessageTable table not None, bytes body not None) -> bytes:
     """Converts the first value of a body. An empty body is an empty message. Raises JsonError."""
-    text = body.decode("utf-8", "surrogateescape")
-    start = skip_blanks(text, 0)
-    return decode_at(table, text, start)[0] if start < len(text) else b""
+    pieces = []
+    add_message(pieces, table, parse(body), depth=0)
+    return b"".join(pieces)

@@ -86,8 +86,12 @@ cdef inline void write_base64_group(uint8_t *dst, uint32_t bits) noexcept:
     dst[3] = BASE64[bits & 63]
 
 
+cdef inline size_t base64_size(size_t size) noexcept:
+    return (size + 2) // 3 * 4
+
+
 cdef void put_base64(kv_buf *out, kv_slice data) noexcept:
-    cdef uint8_t *dst = kv_buf_grow(out, (data.n + 2) // 3 * 4)
+    cdef uint8_t *dst = kv_buf_grow(out, base64_size(data.n))
     cdef const uint8_t *p = data.p
     if dst == NULL:
         return
@@ -138,6 +142,8 @@ cdef class JsonEncoder:
     cdef vector[kv_slice] spans  # the unwritten part of each field of the open messages
     cdef kv_buf out
     cdef bint needs_comma
+    cdef bint is_skipping
+    cdef size_t skipped_bytes  # the base64 that `out` lacks
 
     def __cinit__(
         self,
@@ -165,15 +171,31 @@ cdef class JsonEncoder:
     def __next__(self) -> bytes:
         if self.stack.empty():
             raise StopIteration
+        self.write_chunk()
+        chunk = self.out.p[: self.out.n]
+        kv_buf_free(&self.out)  # nobody is charged for it while the client reads
+        return chunk
+
+    def skip(self) -> int:
+        """Skips one or more chunks, and returns their size. That is faster than writing them."""
+        if self.stack.empty():
+            return 0
+        self.is_skipping = True
+        self.skipped_bytes = 0
+        self.write_chunk()
+        self.is_skipping = False
+        size = self.out.n + self.skipped_bytes
+        kv_buf_free(&self.out)
+        return size
+
+    cdef int write_chunk(self) except -1:
         while not self.stack.empty() and self.write_next():
             pass
         if self.stack.empty():
             put_text(&self.out, self.suffix)
         if self.out.err:
             raise MemoryError
-        chunk = self.out.p[: self.out.n]
-        kv_buf_free(&self.out)  # nobody is charged for it while the client reads
-        return chunk
+        return 0
 
     cdef int open_message(self, MessageTable table, kv_slice message) except -1:
         """Finds the spans of a message's fields, and starts its object."""
@@ -285,7 +307,10 @@ cdef class JsonEncoder:
             put_text(&self.out, encode_basestring(text).encode())
         elif field.type == TYPE_BYTES:
             kv_put_u8(&self.out, c'"')
-            put_base64(&self.out, data)
+            if self.is_skipping:
+                self.skipped_bytes += base64_size(data.n)
+            else:
+                put_base64(&self.out, data)
             kv_put_u8(&self.out, c'"')
         else:
             put_varint_value(&self.out, field, value)
@@ -317,3 +342,15 @@ def nested_message(bytes message not None, uint32_t number) -> bytes | None:
     """Returns the first occurrence of an encoded message's field, if it has one."""
     cdef Fields fields = fields_of(message, len(message))
     return bytes_of(fields.data) if next_repeated(&fields, number) else None
+
+
+def split_message(bytes message not None, uint32_t number) -> tuple:
+    """Returns two encoded messages: one with only this length-delimited field, and one without."""
+    cdef Fields fields = fields_of(message, len(message))
+    cdef const uint8_t *start = fields.reader.p
+    chosen, others = bytearray(), bytearray()
+    while next_field(&fields):
+        target = chosen if fields.tag == number << 3 | WIRE_DELIMITED else others
+        target.extend(start[: fields.reader.p - start])
+        start = fields.reader.p
+    return bytes(chosen), bytes(others)

@@ -5,11 +5,12 @@ from kvnode.api.http.exchange cimport Exchange, HttpResponse
 cdef class JsonCall:
     cdef public Exchange exchange
     cdef public object services, metadata, timeout, call, timer, requests, responses, status
-    cdef public Py_ssize_t queued_bytes, received_bytes
+    cdef public double deadline
+    cdef public Py_ssize_t queued_bytes, received_bytes, chunk_bytes_left
     cdef public bint is_stream, is_forwarding_due, is_paused
 
     cpdef open(self, path)
     cpdef open_with(self, path, request)
     cpdef close(self)
     cdef _wake(self)
-    cpdef write(self, bytes data, Py_ssize_t chunk_bytes_left=*)
+    cdef _write(self, bytes data, Py_ssize_t chunk_bytes_left=*)

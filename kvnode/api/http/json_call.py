@@ -6,9 +6,10 @@ Only a burst of responses is spread over several turns.
 Invariants:
   1. A call whose client is not reading buffers at most HTTP_QUEUE_BYTES plus one message. They are
      charged to the client.
-  2. A long response is encoded in chunks, and other clients are served between them.
+  2. A long response is encoded in pieces, and other clients are served between them.
   3. The call is cancelled when its connection is lost.
-  4. Each line of a stream is one HTTP chunk, however long, because etcd3gw parses each by itself.
+  4. Each message is one HTTP chunk, however long, unless it is a tiny unary response. Clients such
+     as etcd3gw and Perl's Net::Etcd parse each chunk by itself.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from collections.abc import Iterator
 
 from kvnode._core.http2.python_calls import LocalCall
 from kvnode._core.shared.connection_errors import guarded
+from kvnode._core.web import json_encoder
 from kvnode._core.web.json_encoder import JsonEncoder
 from kvnode._core.web.json_schema import MessageTable
 from kvnode.api.errors import Refused
@@ -34,9 +36,13 @@ from kvnode.base.codes import Grpc
 SHORT_BYTES = 64 * limits.KIB
 """A longer response waits for its turn to be encoded."""
 
+UNCHUNKED_BYTES_MAX = limits.KIB
+"""A unary response up to this size has a Content-Length. Net::Etcd takes its first read of 2 KiB,
+including the headers, for all of such a response."""
+
 BYTES_PER_WEIGHT = 8 * limits.KIB
 CHUNK_WEIGHT = 16
-"""For `wake_soon`. A chunk can be one value of a megabyte, so few are encoded in each turn."""
+"""For `wake_soon`. A piece can be one value of a megabyte, so few are encoded in each turn."""
 
 STEP_SECONDS = 0.001
 """A stream is parsed for this long before other clients are served."""
@@ -60,6 +66,8 @@ class JsonCall:
         self.call: LocalCall | None = None
         self.is_stream = False
         self.timer: asyncio.TimerHandle | None = None
+        self.deadline = 0.0
+        """When `timer` expires, by the monotonic clock."""
         self.requests: Iterator[bytes | StreamGap] | None = None
         """Those of a stream that have not been sent yet."""
         self.is_forwarding_due = False
@@ -67,6 +75,8 @@ class JsonCall:
         self.queued_bytes = 0
         self.received_bytes = 0
         """The size of the response that is being written."""
+        self.chunk_bytes_left = 0
+        """What the current HTTP chunk still lacks."""
         self.is_paused = False
         self.status: tuple[int, str] | None = None
 
@@ -88,6 +98,7 @@ class JsonCall:
         )
         if self.timeout is not None:
             call.set_timeout(self.timeout)  # so that the metrics tell a timeout from a cancellation
+            self.deadline = time.monotonic() + self.timeout
             self.timer = asyncio.get_running_loop().call_later(self.timeout, self._on_deadline)
         self.services.request_turn()
         return call
@@ -106,6 +117,17 @@ class JsonCall:
             self.call.cancel()
             self.services.request_turn()
         self.call = self.requests = None  # they refer back, and a cycle would delay freeing
+
+    def reset(self) -> Steps[None]:
+        """Close the call, so that another can be opened. That gets the rest of the timeout."""
+        self.close()
+        self.exchange.charge(-COPIES * self.received_bytes)
+        self.received_bytes = 0
+        self.status = None
+        self.is_paused = False
+        yield from self.wait_turn()  # the steps may be running in a callback of the old call
+        if self.timeout is not None:
+            self.timeout = self.deadline - time.monotonic()
 
     def _on_message(self, message: bytes) -> None:
         self.responses.append(message)
@@ -128,18 +150,27 @@ class JsonCall:
         wake_now_or_soon(self.exchange.wake, weight)
 
     def _on_deadline(self) -> None:
+        self._fail(Grpc.DEADLINE_EXCEEDED, DEADLINE_TEXT)
+
+    def _fail(self, status: int, text: str) -> None:
         if self.status is None:
             self.close()
-            self._on_end(Grpc.DEADLINE_EXCEEDED, DEADLINE_TEXT)
+            self._on_end(status, text)
 
     def forward(self, requests: Iterator[bytes | StreamGap]) -> None:
-        """Send the requests of a stream as they arrive, and half-close after the last."""
+        """Send the requests of a stream as they arrive, and half-close after the last.
+
+        If `requests` raises Refused, the call ends with that error.
+        """
         self.requests = requests
         self.exchange.read_with(self._forward_some)
 
     def _forward_some(self) -> None:
         if self.requests is not None and self.call is not None and not self.is_forwarding_due:
-            self._forward_step(self.requests, self.call)
+            try:
+                self._forward_step(self.requests, self.call)
+            except Refused as refused:
+                self._fail(refused.status, refused.text)
         # Unwanted input is dropped. If it piled up, reading would pause, and miss a disconnect.
         while self.requests is None and self.exchange.take():
             pass
@@ -190,7 +221,7 @@ class JsonCall:
         self.received_bytes = len(message)
         self.queued_bytes -= len(message)
         if len(message) > SHORT_BYTES or not exchange.is_writable():
-            yield from self._wait_turn()
+            yield from self.wait_turn()
         return message
 
     # --- the response ---------------------------------------------------------------------------
@@ -199,7 +230,7 @@ class JsonCall:
     def has_started(self) -> bool:
         return self.exchange.response is not ResponseState.UNSENT
 
-    def _wait_turn(self) -> Steps[None]:
+    def wait_turn(self) -> Steps[None]:
         """Wait until the client has read enough, and other clients have been served."""
         while not self.exchange.is_writable():
             yield
@@ -207,50 +238,57 @@ class JsonCall:
         wake_soon(lambda: turn.set_result(None), CHUNK_WEIGHT)
         yield from self.exchange.wait_for(turn)
 
-    def write(self, data: bytes, chunk_bytes_left: int = 0) -> None:
+    def _write(self, data: bytes, chunk_bytes_left: int = 0) -> None:
         if self.exchange.response is ResponseState.UNSENT:
             self.exchange.start(200, _HEADERS)
         self.exchange.write(data, chunk_bytes_left)
 
-    def write_all_but_last(self, encoder: JsonEncoder, first: bytes) -> Steps[bytes]:
-        """Write `first` and the encoder's other chunks, but return the last one to the caller."""
-        chunk = first
+    def measure(self, encoder: JsonEncoder) -> Steps[int]:
+        """Return the size of the encoder's remaining text. This uses the encoder up."""
+        size = encoder.skip()
         while not encoder.done:
-            self.write(chunk)
-            yield from self._wait_turn()
-            chunk = next(encoder)
-        return chunk
+            yield from self.wait_turn()
+            size += encoder.skip()
+        return size
 
-    def respond(self, table: MessageTable, message: bytes) -> Steps[None]:
-        """Send a unary response: with a Content-Length, or chunked if it is large."""
-        encoder = JsonEncoder(table, message)
-        first = next(encoder)
-        if encoder.done:
-            self.exchange.respond(HttpResponse(200, first, _HEADERS))
-        else:
-            self.write((yield from self.write_all_but_last(encoder, first)))
-            self.exchange.end()
+    def begin_chunk(self, size: int) -> None:
+        """Announce an HTTP chunk of `size` bytes, which `write_piece` supplies."""
+        self.chunk_bytes_left = size
 
-    def write_line(
-        self, table: MessageTable, message: bytes, prefix: bytes, suffix: bytes
+    def write_piece(self, piece: bytes, is_last: bool) -> None:
+        """Continue the chunk. Raises Refused instead of deviating from the announced size."""
+        self.chunk_bytes_left -= len(piece)
+        if self.chunk_bytes_left < 0 or is_last != (self.chunk_bytes_left == 0):
+            raise Refused(Grpc.INTERNAL, "the response has changed since it was measured")
+        self._write(piece, self.chunk_bytes_left)
+
+    def write_message(
+        self, table: MessageTable, message: bytes, prefix: bytes = b"", suffix: bytes = b""
     ) -> Steps[None]:
         """Send a message as one HTTP chunk, which starts with its size.
 
-        A long message is encoded twice, because keeping its text could take five times its size.
+        A long message is measured first, because keeping its text could take five times its size.
         """
         encoder = JsonEncoder(table, message, prefix, suffix)
         first = next(encoder)
         if encoder.done:
-            self.write(first)
+            self._write(first)
             return
-        bytes_left = len(first)
+        first_bytes = len(first)
         del first
-        while not encoder.done:
-            yield from self._wait_turn()
-            bytes_left += len(next(encoder))
+        yield from self.wait_turn()
+        self.begin_chunk(first_bytes + (yield from self.measure(encoder)))
         encoder = JsonEncoder(table, message, prefix, suffix)
         while not encoder.done:
-            yield from self._wait_turn()
-            chunk = next(encoder)
-            bytes_left -= len(chunk)
-            self.write(chunk, bytes_left)
+            yield from self.wait_turn()
+            self.write_piece(next(encoder), is_last=encoder.done)
+
+    def respond(self, table: MessageTable, message: bytes) -> Steps[None]:
+        """Send a unary response."""
+        if len(message) <= UNCHUNKED_BYTES_MAX:
+            text = json_encoder.encode(table, message)
+            if len(text) <= UNCHUNKED_BYTES_MAX:
+                self.exchange.respond(HttpResponse(200, text, _HEADERS))
+                return
+        yield from self.write_message(table, message)
+        self.exchange.end()

@@ -1,7 +1,7 @@
 """The JSON gateway, which serves etcd's RPCs at `POST /v3/...`.
 
 It decodes the body (`json_requests`), calls the RPC inside the process, and encodes the response
-(`json_call`).
+(`json_call`). A Range over many keys goes through `json_lists`.
 
 A unary call has one JSON object in each direction. For a stream (watch, keep-alive, observe,
 snapshot) the body is a sequence of objects that are handled as they arrive. The response is
@@ -12,9 +12,7 @@ An error has the HTTP status of its gRPC code and the body `{"code": ..., "messa
 unknown path gets 404 with code 5, a method other than POST 501 with code 12, invalid JSON 400 with
 code 3, and an oversized body 413.
 
-Invariants:
-  1. A Range over many keys runs as a RangeStream, so its response is never in memory as a whole.
-  2. A stream, and a call of BLOCKING_RPCS, is cancelled even if its client only half-closes.
+A stream, and a call of BLOCKING_RPCS, is cancelled even if its client only half-closes.
 """
 
 from __future__ import annotations
@@ -22,16 +20,12 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from kvnode._core.mvcc.range_reader import is_filtered
-from kvnode._core.mvcc.revision_set import RevisionSet
-from kvnode._core.shared.connection_errors import log
 from kvnode._core.shared.refusals import report_refused_call
-from kvnode._core.web import json_encoder
-from kvnode._core.web.json_encoder import JsonEncoder, nested_message
 from kvnode._core.web.json_schema import MessageTable, table_of
 from kvnode.api.errors import Refused
 from kvnode.api.http.exchange import JSON, Exchange, HttpResponse, Steps
-from kvnode.api.http.json_call import COPIES, SHORT_BYTES, JsonCall
+from kvnode.api.http.json_call import JsonCall
+from kvnode.api.http.json_lists import may_be_large, serve_list
 from kvnode.api.http.json_requests import (
     TOKEN_SUBPROTOCOL,
     BodyError,
@@ -46,10 +40,6 @@ from kvnode.api.http.site import Site
 from kvnode.api.rpc_table import RPCS, SERVICES, Rpc
 from kvnode.base import limits
 from kvnode.base.codes import Grpc
-from kvnode.proto import rpc_pb2 as rpcpb
-
-SMALL_LIMIT = 10
-"""A Range that is limited to this many keys is not streamed."""
 
 BLOCKING_RPCS = ("Lock", "Campaign", "Authenticate", "Hash", "HashKV")
 """The unary calls that may wait for ever."""
@@ -109,9 +99,6 @@ HTTP_STATUS: dict[int, int] = {
 }
 """The same mapping as in grpc-gateway."""
 
-_RANGE_RESPONSE_FIELD = rpcpb.RangeStreamResponse.DESCRIPTOR.fields_by_name["range_response"].number
-_HEADER_FIELD = rpcpb.RangeResponse.DESCRIPTOR.fields_by_name["header"].number
-
 
 class Route(NamedTuple):
     rpc: Rpc
@@ -123,14 +110,6 @@ ROUTES = {
     path: Route(rpc, table_of(rpc.request.DESCRIPTOR), table_of(rpc.response.DESCRIPTOR))
     for path, rpc in zip(PATHS, map(RPCS.__getitem__, PATHS.values()), strict=True)
 }
-
-
-def may_be_large(encoded: bytes) -> bool:
-    """Return whether a Range may return many keys and uses only options that RangeStream has."""
-    request = rpcpb.RangeRequest.FromString(encoded)
-    is_small = not request.range_end or request.count_only or 0 < request.limit <= SMALL_LIMIT
-    sorts = request.sort_order or request.sort_target
-    return not (is_small or sorts or is_filtered(encoded))
 
 
 def _refusal_response(refused: Refused) -> HttpResponse:
@@ -177,49 +156,13 @@ class JsonGateway:
         del body
         call.exchange.holder.message_done()  # a large response needs a turn of its own
         if route.rpc.name == "Range" and may_be_large(request):
-            yield from self._serve_large_range(route, call, request)
+            yield from serve_list(call, request)
             return
         call.open_with(route.rpc.path, request)
         del request
         response = yield from call.receive(may_block=route.rpc.name in BLOCKING_RPCS)
         if response is not None:
             yield from call.respond(route.response, response)
-
-    def _serve_large_range(self, route: Route, call: JsonCall, request: bytes) -> Steps[None]:
-        """Merge the messages of a RangeStream into one RangeResponse. Only the last message has a
-        header and the other fields, and only the last may have no keys.
-
-        The first messages have few keys, so they are collected up to SHORT_BYTES.
-        """
-        exchange = call.exchange
-        stamped = RevisionSet() if rpcpb.RangeRequest.FromString(request).stamps else None
-        call.open_with("/etcdserverpb.KV/RangeStream", request)
-        collected = b""
-        try:
-            while (message := (yield from call.receive(may_block=True))) is not None:
-                part = nested_message(message, _RANGE_RESPONSE_FIELD) or b""
-                del message
-                is_last = nested_message(part, _HEADER_FIELD) is not None
-                if stamped is not None:
-                    part = _without_repeated_stamps(part, stamped, exchange)
-                if not is_last and len(collected) + len(part) <= SHORT_BYTES:
-                    collected += part
-                    exchange.charge(COPIES * len(part))
-                    continue
-                part = collected + part  # this merges two encoded messages
-                if not is_last:
-                    yield from _write_keys(route.response, call, part)
-                elif call.has_started:
-                    yield from _write_last_part(route.response, call, part)
-                else:
-                    yield from call.respond(route.response, part)
-                exchange.charge(-COPIES * len(collected))
-                collected = part = b""
-        except Refused as refused:
-            if not call.has_started:
-                raise
-            # It is too late for a status, so the client sees a truncated response.
-            log.warning("a range over HTTP was interrupted: %s", refused.text)
 
     def _serve_stream(self, route: Route, call: JsonCall, line_end: bytes) -> Steps[None]:
         """Send one line per response. As in etcd, the headers are sent with the first line."""
@@ -229,7 +172,7 @@ class JsonGateway:
             call.open(route.rpc.path)
             call.forward(parse_stream(exchange, route.request, route.rpc.client_streams))
             while (message := (yield from call.receive(may_block=True))) is not None:
-                yield from call.write_line(route.response, message, b'{"result":', suffix)
+                yield from call.write_message(route.response, message, b'{"result":', suffix)
                 del message  # the stream may be idle for long, and this is no longer charged
         except Refused as refused:
             if not call.has_started:
@@ -262,41 +205,7 @@ class JsonGateway:
                     Grpc.RESOURCE_EXHAUSTED,
                     "the response is too large for a WebSocket: use POST, or set a limit",
                 )
-            yield from call.write_line(route.response, response, prefix=b"", suffix=b"")
+            yield from call.write_message(route.response, response)
         except Refused as refused:
             exchange.write(refusal_json(refused))
         exchange.end()
-
-
-def _write_keys(table: MessageTable, call: JsonCall, keys: bytes) -> Steps[None]:
-    """Add a RangeResponse that has only keys to the response, and leave their list open."""
-    if keys:
-        encoder = JsonEncoder(table, keys)
-        first = next(encoder)
-        if call.has_started:
-            first = b"," + first.removeprefix(b'{"kvs":[')
-        last = yield from call.write_all_but_last(encoder, first)
-        call.write(last.removesuffix(b"]}"))
-
-
-def _write_last_part(table: MessageTable, call: JsonCall, part: bytes) -> Steps[None]:
-    """Add its keys, close their list, and add the other fields."""
-    response = rpcpb.RangeResponse.FromString(part)
-    keys = rpcpb.RangeResponse(kvs=response.kvs).SerializeToString()
-    del response.kvs[:]
-    other_fields = json_encoder.encode(table, response.SerializeToString()).removeprefix(b"{")
-    del response
-    yield from _write_keys(table, call, keys)
-    call.write(b"]," + other_fields)
-    call.exchange.end()
-
-
-def _without_repeated_stamps(part: bytes, stamped: RevisionSet, exchange: Exchange) -> bytes:
-    """Remove the stamps that an earlier part had. The growth of `stamped` is charged."""
-    charged = stamped.memory_bytes
-    response = rpcpb.RangeResponse.FromString(part)
-    for kv in response.kvs:
-        if kv.HasField("stamp") and not stamped.add(kv.mod_revision):
-            kv.ClearField("stamp")
-    exchange.charge(stamped.memory_bytes - charged)
-    return response.SerializeToString()

@@ -23,7 +23,7 @@ from itertools import pairwise
 
 from kvnode._core.shared.refusals import report_refused_call
 from kvnode._core.web import json_decoder
-from kvnode._core.web.json_decoder import IncompleteError, JsonError
+from kvnode._core.web.json_scanner import JsonError, JsonSplitter, ValueTooLargeError
 from kvnode._core.web.json_schema import MessageTable
 from kvnode.api.errors import Refused
 from kvnode.api.http.exchange import JSON, Exchange, HttpResponse, Request, Steps
@@ -116,7 +116,10 @@ def read_body(exchange: Exchange, bytes_max: int) -> Steps[bytes]:
     body = bytearray()
     seconds_left = limits.HTTP_BODY_SECONDS  # waiting for memory does not count
     length = exchange.request.headers.get(b"content-length", b"")
-    if length.isdigit() and int(length) > limits.HTTP_AHEAD_BYTES_MAX:
+    announced_bytes = int(length) if length.isdigit() else 0
+    if announced_bytes > bytes_max:
+        raise refuse_large_body(bytes_max)
+    if announced_bytes > limits.HTTP_AHEAD_BYTES_MAX:
         yield from _wait_for_memory(exchange)  # before a `take` lets the connection read more
     while not exchange.is_body_taken:
         if chunk := exchange.take():
@@ -167,30 +170,20 @@ def parse_stream(
     """Yield the messages of a body as they arrive, and a gap after each piece of input.
 
     As in etcd, the first value that can't be parsed ends them. Without `has_several`, only the
-    first is read.
+    first is read. Raises Refused for a message above HTTP_STREAM_BYTES_MAX.
     """
-    pending = b""
+    splitter = JsonSplitter(limits.HTTP_STREAM_BYTES_MAX)
     while not exchange.is_body_taken:
         chunk = exchange.take()
-        pending += chunk
-        # Only a closing brace can complete an object, so don't parse again without one.
-        # Input that starts with anything but a brace is parsed at once, so that it fails.
-        if b"}" in chunk or pending.lstrip()[:1] not in (b"", b"{"):
-            text = pending.decode("utf-8", "surrogateescape")
-            at = 0
-            try:
-                while (at := json_decoder.skip_blanks(text, at)) < len(text):
-                    message, at = json_decoder.decode_at(table, text, at)
-                    yield message
-                    if not has_several:
-                        return
-            except IncompleteError:
-                pass
-            except JsonError:
-                return
-            pending = text[at:].encode("utf-8", "surrogateescape")
-        if len(pending) > limits.HTTP_STREAM_BYTES_MAX:
-            report_refused_call("a message in its JSON stream is too large")
+        try:
+            for text in splitter.split(chunk):
+                yield json_decoder.decode(table, text)
+                if not has_several:
+                    return
+        except JsonError:
             return
+        except ValueTooLargeError as error:
+            report_refused_call("a message in its JSON stream is too large")
+            raise Refused(Grpc.RESOURCE_EXHAUSTED, str(error)) from None
         if not exchange.is_body_taken:
             yield StreamGap.MORE_INPUT if chunk else StreamGap.NO_INPUT

@@ -142,6 +142,30 @@ def test_a_body_that_is_much_too_large(servers: Servers) -> None:
         assert client.ask("GET", "/version").headers[":status"] == "200"
 
 
+@pytest.mark.parametrize("path", ["/v3/kv/range", "/v3/lease/keepalive"])
+def test_expect_100_continue(servers: Servers, path: str) -> None:
+    for client in servers.clients():
+        stream = client.open(path, ("expect", "100-continue"), content_type="application/json")
+        answer = client.answers[stream]
+        client.until(lambda answer: answer.interim_statuses, answer)
+        client.send(stream, b'{"key":"AA==","ID":"1"}', end=True)
+        client.until(lambda answer: answer.ended, answer)
+        assert (answer.interim_statuses, answer.headers[":status"]) == (["100"], "200")
+        assert b'"header"' in answer.data
+
+
+@pytest.mark.parametrize(("size", "is_wanted"), [(4 << 20, True), ((4 << 20) + 1, False)])
+def test_a_body_above_the_limit_is_not_asked_for(
+    servers: Servers, size: int, is_wanted: bool
+) -> None:
+    client = next(servers.clients())
+    headers = ("expect", "100-continue"), ("content-length", str(size))
+    answer = client.answers[client.open("/v3/kv/put", *headers, content_type="application/json")]
+    client.until(lambda answer: answer.interim_statuses or answer.headers, answer)
+    expected = (["100"], None) if is_wanted else ([], "413")
+    assert (answer.interim_statuses, answer.headers.get(":status")) == expected
+
+
 def test_grpc_and_json_share_a_connection(servers: Servers) -> None:
     put = pb.PutRequest(key=b"shared", value=b"v" * 1000)
     for client in servers.clients():

@@ -164,7 +164,9 @@ def test_json_api_matches_etcd(servers: list[int]) -> None:
         "null", '{"key":"Zm9v","key":"Zm9v"}', '{"lease":"x"}', '{"lease":1.5}', '{"lease":" 1"}',
         '{"lease":"99999999999999999999"}', '{key:"a"}', "{'key':'a'}", '{"key":"Zm9v",}',
         '{"a":NaN}', '{"key":"Zm9v"', " ", "5", '{"value":{}}', '{"key":[]}', '{"a":[1 2]}',
-        '{"a" 1}', "{]", '{"prev_kv":1}', '{"lease":true}', '{"lease":{}}',
+        '{"a" 1}', "{]", '{"prev_kv":1}', '{"lease":true}', '{"lease":{}}', '{"a":1.', '{"a":1.}',
+        '{"a":1e+}', '{"a":-x}', '{"a":01}', '{"a":trux}', '{"a":tx', r'{"a":"\u00',
+        '{"a":"\n"}', '{"a":"b" "c"}', '{"a":-Infinity}',
     ],
 )  # fmt: skip
 def test_invalid_put_bodies(servers: list[int], body: str) -> None:

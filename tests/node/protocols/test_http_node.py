@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import http.client
+import itertools
 import json
 import socket
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -159,6 +162,45 @@ def test_body_of_256_mb_is_not_buffered(node: Node) -> None:
             assert answer == b"" or b" 413 " in answer.split(b"\r\n")[0]
     assert anonymous_bytes(node) - before < 8 << 20
     assert ask(node.port, "POST", "/v3/kv/put", b'{"key":"Zm9v"}')[0] == 200
+
+
+def read_list(node: Node, **options: Any) -> tuple[Any, int]:
+    """Returns the first HTTP chunk of a list as JSON, and the size of the second chunk."""
+    body = json.dumps({"key": "AA==", "range_end": "AA==", **options}).encode()
+    with socket.create_connection(("127.0.0.1", node.port), timeout=20) as connection:
+        connection.sendall(b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\n")
+        connection.sendall(b"Content-Length: %d\r\n\r\n%s" % (len(body), body))
+        with connection.makefile("rb") as response:
+            assert response.readline() == b"HTTP/1.1 200 OK\r\n"
+            http.client.parse_headers(response)
+            chunk = response.read(int(response.readline(), 16))
+            assert response.readline() == b"\r\n"
+            return json.loads(chunk), int(response.readline(), 16)
+
+
+def test_a_list_is_one_chunk_of_one_revision_during_writes_and_compactions(node: Node) -> None:
+    is_over = threading.Event()
+
+    def write_and_compact() -> None:
+        for size in itertools.count():
+            if is_over.is_set():
+                return
+            written = client.put("changing", bytes(size % 100))
+            if size % 4 == 0:
+                client.compact(written.revision)
+
+    with Client(node.endpoint) as client, ThreadPoolExecutor(1) as threads:
+        client.put_batch({f"{number:05}": bytes(300) for number in range(5000)})
+        client.put("changing", b"")
+        writing = threads.submit(write_and_compact)
+        try:
+            for options in [{}, {"stamps": True}, {"limit": 6000}, {"sort_order": "ASCEND"}] * 4:
+                found, next_chunk_bytes = read_list(node, **options)
+                assert (len(found["kvs"]), found["count"], next_chunk_bytes) == (5001, "5001", 0)
+                assert found["kvs"][-1]["mod_revision"] == found["header"]["revision"]
+        finally:
+            is_over.set()
+        writing.result()
 
 
 def test_slow_clients_do_not_hold_up_others(node: Node) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import dataclasses
 import json
 from functools import partial
@@ -16,7 +15,7 @@ import websockets
 from kvnode._core.admission.memory_accounts import AccountHolder
 from kvnode.api.errors import Refused
 from kvnode.api.http.http1 import Http1Connection
-from kvnode.api.http.json_gateway import PATHS, may_be_large
+from kvnode.api.http.json_gateway import PATHS
 from kvnode.api.rpc_table import RPCS
 from kvnode.base import limits
 from kvnode.base.codes import Code, Grpc
@@ -102,89 +101,6 @@ def test_the_gateway_can_be_switched_off() -> None:
         assert (await served.ask("GET", "/version"))[0] == 200
 
     serve(case, FakeSite(enable_grpc_gateway=False))
-
-
-def test_a_large_response_is_chunked_and_complete() -> None:
-    async def case(site: FakeSite, served: Served) -> None:
-        kvs = [kv_pb2.KeyValue(key=b"%06d" % n, value=b"x" * 300) for n in range(3000)]
-        whole = rpcpb.RangeResponse(kvs=kvs, count=3000)
-        site.handlers[RANGE] = lambda request: whole
-        status, headers, body = await served.ask("POST", "/v3/kv/range", b'{"key":"AA=="}')
-        assert status == 200 and headers["transfer-encoding"] == "chunked"
-        assert len(json.loads(body)["kvs"]) == 3000
-
-    serve(case)
-
-
-def test_a_range_of_many_keys_is_read_as_a_stream() -> None:
-    stream = "/etcdserverpb.KV/RangeStream"
-    many = 10_000  # more keys than are collected
-
-    def part(first: int, keys: int, **more: Any) -> bytes:
-        kvs = [kv_pb2.KeyValue(key=b"%06d" % n) for n in range(first, first + keys)]
-        response = rpcpb.RangeResponse(kvs=kvs, **more)
-        return rpcpb.RangeStreamResponse(range_response=response).SerializeToString()
-
-    async def case(site: FakeSite, served: Served) -> None:
-        header = rpcpb.ResponseHeader(revision=5)
-        body = b'{"key":"AA==","range_end":"AA=="}'
-
-        def reply_in_parts(call: Any, request: Any) -> None:
-            first = 0
-            for keys in parts[:-1]:
-                call.reply(part(first, keys))
-                first += keys
-            call.reply(part(first, parts[-1], header=header, more=True, count=50))
-            call.end(0, "")
-
-        site.handlers[stream] = reply_in_parts
-        for parts in [2], [10, 20, 1], [10, 0], [10, many, 5, 1], [many, many, 0], [10, many]:
-            status, headers, raw = await served.ask("POST", "/v3/kv/range", body)
-            assert status == 200 and ("content-length" in headers) == (many not in parts)
-            got = json.loads(raw)
-            keys = [int(base64.b64decode(kv["key"])) for kv in got.pop("kvs")]
-            assert keys == list(range(sum(parts)))
-            assert got == {"header": {"revision": "5"}, "more": True, "count": "50"}
-
-        def broken(call: Any, request: Any) -> None:
-            call.reply(part(0, keys_before_error))
-            call.end(11, "compacted")
-
-        site.handlers[stream] = broken
-        keys_before_error = 10
-        got_refused = await served.ask("POST", "/v3/kv/range", body)
-        assert (got_refused[0], got_refused[2]) == (400, b'{"code":11,"message":"compacted"}')
-        keys_before_error = many
-        reader, writer = await served.open()
-        writer.write(
-            b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)
-            + body
-        )
-        raw = await reader.read(-1)
-        assert b" 200 " in raw and not raw.endswith(b"0\r\n\r\n"), "the response must be truncated"
-        writer.close()
-
-    serve(case)
-
-
-def test_which_ranges_are_read_as_a_stream() -> None:
-    for given, large in (
-        ({"range_end": b"z"}, True),
-        ({"range_end": b"z", "limit": 10}, False),
-        ({"range_end": b"z", "limit": 11}, True),
-        ({"range_end": b"z", "limit": -1}, True),
-        ({}, False),
-        ({"range_end": b"z", "count_only": True}, False),
-        ({"range_end": b"z", "sort_order": 1}, False),
-        ({"range_end": b"z", "sort_target": 1}, False),
-        ({"range_end": b"z", "min_mod_revision": 1}, False),
-        ({"range_end": b"z", "max_mod_revision": 1}, False),
-        ({"range_end": b"z", "min_create_revision": 1}, False),
-        ({"range_end": b"z", "max_create_revision": 1}, False),
-        ({"range_end": b"z", "keys_only": True, "serializable": True, "revision": 4}, True),
-    ):
-        request = rpcpb.RangeRequest(key=b"a", **given)  # type: ignore[arg-type]
-        assert may_be_large(request.SerializeToString()) is large, given
 
 
 # --- limits -----------------------------------------------------------------------------
@@ -559,19 +475,6 @@ def test_a_stream_to_a_slow_client_pauses_its_call() -> None:
         writer.transport.resume_reading()
         await async_wait_until(lambda: not call.paused)
         writer.close()
-
-    serve(case)
-
-
-def test_a_client_message_on_a_stream_has_a_cap() -> None:
-    async def case(site: FakeSite, served: Served) -> None:
-        site.handlers[WATCH] = lambda call, request: None
-        body = b'{"create_request":{"key":"' + b"A" * 100_000
-        asking = asyncio.create_task(served.ask("POST", "/v3/watch", body))
-        await async_wait_until(lambda: site.calls and site.calls[0].half_closed)
-        assert site.calls[0].got == []
-        site.calls[0].end(14, "etcdserver: no leader")
-        assert (await asking)[0] == 503
 
     serve(case)
 

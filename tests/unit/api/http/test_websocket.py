@@ -15,8 +15,7 @@ from websockets.frames import Opcode
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.shared import metrics
-from kvnode._core.web import json_decoder
-from kvnode.api.http import json_call
+from kvnode.api.http import json_call, json_gateway
 from kvnode.api.http.websocket import STALL_INTERVALS
 from kvnode.base import limits
 from kvnode.config.memory_plan import GatewayBudget
@@ -177,14 +176,15 @@ def test_only_unreceived_input_is_charged() -> None:
 def test_a_stream_lets_other_clients_run(
     messages: list[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The clock makes each attempt to parse take a millisecond."""
-    attempts, original = [0], json_decoder.decode_at
+    """The clock advances by a millisecond for each piece of input and each parsed request."""
+    attempts, original = [0], json_gateway.parse_stream
 
-    def decode_at(*arguments: Any) -> Any:
-        attempts[0] += 1
-        return original(*arguments)
+    def parse_stream(*arguments: Any) -> Any:
+        for request in original(*arguments):
+            attempts[0] += 1
+            yield request
 
-    monkeypatch.setattr(json_decoder, "decode_at", decode_at)
+    monkeypatch.setattr(json_gateway, "parse_stream", parse_stream)
     monkeypatch.setattr(time, "monotonic", lambda: attempts[0] / 1000)
 
     async def case(served: Served) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+import tracemalloc
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -13,8 +15,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvnode._core.web import json_decoder, json_encoder
-from kvnode._core.web.json_decoder import JsonError
 from kvnode._core.web.json_encoder import CHUNK_BYTES, JsonEncoder
+from kvnode._core.web.json_scanner import JsonError
 from kvnode._core.web.json_schema import table_of
 from kvnode.api.rpc_table import RPCS
 from kvnode.base.errors import DecodeError
@@ -262,6 +264,11 @@ def test_accepted_bodies(body: str, text: str) -> None:
         ('{"key":"Zm9v"', "unexpected EOF"),
         ('{"key":"Zm', "unexpected EOF"),
         ('{"key":tr', "unexpected EOF"),
+        ('{"lease":1.', "unexpected EOF"),
+        (r'{"key":"\u00', "unexpected EOF"),
+        ('{"key":tx', "invalid character 'x' in literal true (expecting 'r')"),
+        ('{"lease":1.}', "invalid character '}' in numeric literal"),
+        ('{"key":"\n"}', r"invalid character '\n' in string"),
         ("[" * 200_000, "exceeded max depth"),
     ],
 )
@@ -269,6 +276,30 @@ def test_refused_bodies(body: str, text: str) -> None:
     with pytest.raises(JsonError) as refused:
         decode(rpc_pb2.PutRequest, body.encode())
     assert str(refused.value) == text
+
+
+def peak_bytes_of(body: bytes) -> int:
+    """Returns the most memory that decoding takes, whether it succeeds or not."""
+    tracemalloc.start()
+    try:
+        with suppress(JsonError):
+            json_decoder.decode(table_of(rpc_pb2.PutRequest.DESCRIPTOR), body)
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    "body",
+    ['{"key":"%s" "value":""}', '{"key":"%s', '{"key":"%s!"}', '{"lease":%s}', '"%s"', '["%s" 1]'],
+)
+def test_an_invalid_body_takes_about_as_much_memory_as_a_valid_one(body: str) -> None:
+    digits = "1" * 400_000
+    with pytest.raises(JsonError) as refused:
+        decode(rpc_pb2.PutRequest, (body % digits).encode())
+    assert len(str(refused.value)) < 2000
+    valid = peak_bytes_of(f'{{"key":"{digits}"}}'.encode())
+    assert peak_bytes_of((body % digits).encode()) <= 1.25 * valid
 
 
 def test_two_members_of_a_oneof_and_deep_nesting_are_refused() -> None:
@@ -346,6 +377,15 @@ def test_a_large_response_is_encoded_in_chunks() -> None:
     assert len(chunks) > 5
     assert max(map(len, chunks)) < CHUNK_BYTES + 1000
     assert b"".join(chunks) == oracle.encode(message)
+
+
+@pytest.mark.parametrize(
+    ("count", "value_bytes"), [(0, 0), (3, 1), (3, 2), (20_000, 3), (3, 200_000)]
+)
+def test_skipping_gives_the_size_of_the_text(count: int, value_bytes: int) -> None:
+    message = rpc_pb2.RangeResponse(kvs=[{"value": bytes(value_bytes)}] * count, count=count)
+    encoder = JsonEncoder(table_of(message.DESCRIPTOR), message.SerializeToString(), b"<", b">")
+    assert sum(iter(encoder.skip, 0)) == len(b"<%s>" % oracle.encode(message))
 
 
 def test_the_last_chunk_has_all_final_brackets() -> None:
