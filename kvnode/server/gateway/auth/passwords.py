@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-import os
 import secrets
 import time
 from collections import OrderedDict
@@ -29,6 +28,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from kvnode._core.shared import metrics
+from kvnode.base.system.cgroup import usable_cores
 from kvnode.server.gateway.auth.login_queue import LoginAttempt, LoginQueue
 
 BYTES_MAX = 72
@@ -81,7 +81,7 @@ class PasswordHasher:
         self.step_is_due = False
         self.new_passwords: OrderedDict[Callable[[bytes], None], bytes] = OrderedDict()
         """Those that wait to be hashed, by their `done` callbacks."""
-        self.free_threads = max(1, len(os.sched_getaffinity(0)) // 2 // gateways)
+        self.free_threads = max(1, int(usable_cores()) // 2 // gateways)
         self.threads = ThreadPoolExecutor(self.free_threads, "passwords")
         self.free_hashes = self.free_threads  # so a login waits for at most one new hash
 

@@ -141,10 +141,15 @@ def test_proofs_work_without_blake2(monkeypatch: pytest.MonkeyPatch) -> None:
     assert proofs.has(right) and not proofs.has(wrong)
 
 
-@pytest.mark.parametrize(("gateways", "threads"), [(4, 2), (1, 8), (16, 1)])
-def test_the_gateways_divide_half_of_the_cores(
-    monkeypatch: pytest.MonkeyPatch, gateways: int, threads: int
+@pytest.mark.parametrize(
+    ("cpu_max", "gateways", "threads"),
+    [("max", 4, 2), ("max", 1, 8), ("max", 16, 1), ("100", 1, 1), ("50", 1, 1), ("450", 1, 2)],
+)
+def test_the_gateways_divide_half_of_the_usable_cores(
+    monkeypatch: pytest.MonkeyPatch, tmp_path, cpu_max: str, gateways: int, threads: int
 ) -> None:
+    (tmp_path / "cpu.max").write_text(f"{cpu_max} 100")
+    monkeypatch.setattr("kvnode.base.system.cgroup.folders", lambda *_: [tmp_path])
     monkeypatch.setattr("os.sched_getaffinity", lambda pid: range(16))
     assert PasswordHasher(None, 4, gateways).free_threads == threads  # type: ignore[arg-type]
 
