@@ -28,7 +28,7 @@ cdef Code inspect_request(
     const uint8_t *p,
     size_t n,
     int64_t max_txn_ops,
-    size_t max_txn_bytes,
+    size_t max_item_bytes,
     kv_arena *arena,
     RequestShape *shape,
 ) noexcept nogil

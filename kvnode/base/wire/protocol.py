@@ -157,7 +157,7 @@ HELLO_OK = (
         "requested session, that session has ended",
     ),
     HelloField("uint32", "window", "W, the size of the deduplication window; see Sessions"),
-    HelloField("uint64", "max_request_bytes", "largest body of a request, except for batches"),
+    HelloField("uint64", "max_request_bytes", "largest body of a request, or item of a batch"),
     HelloField("uint64", "credit_bytes", "see Credit"),
     HelloField("uint32", "max_txn_ops", "maximum operations in a transaction"),
     HelloField("uint32", "heartbeat_ms", "see Heartbeats"),

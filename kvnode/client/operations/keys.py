@@ -262,6 +262,7 @@ class KeyOperations(RequestSender):
         """Writes many keys in one request and one Raft log entry. Needs a tcp:// endpoint.
 
         Each put gets its own revision. Refused puts are listed in `refused`; the rest are applied.
+        But a put above the node's --max-request-bytes fails the whole call with REQUEST_TOO_LARGE.
 
         pairs: a mapping of keys to values, or (key, value) tuples. Both are bytes or str.
         one_revision: write all keys in one revision, or none of them. The keys must be unique.

@@ -68,11 +68,15 @@ class Build:
 NEW = Build(__version__, ROOT, CLI)
 
 
-def build_previous() -> Build:
-    """Builds the previous version, which takes minutes at first. Without its commit, it skips."""
+def build_release(version: str, commit: str) -> Build:
+    """Builds a release, which takes minutes at first. Without its commit, it skips the test."""
     need_programs("git")
-    if subprocess.run(["git", "cat-file", "-e", PREVIOUS_COMMIT], cwd=ROOT).returncode:
+    if subprocess.run(["git", "cat-file", "-e", commit], cwd=ROOT).returncode:
         pytest.skip("needs Git's whole history")
-    build = Build.of(checkout(PREVIOUS_COMMIT))
-    assert build.version == PREVIOUS_VERSION
+    build = Build.of(checkout(commit))
+    assert build.version == version
     return build
+
+
+def build_previous() -> Build:
+    return build_release(PREVIOUS_VERSION, PREVIOUS_COMMIT)
