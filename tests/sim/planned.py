@@ -175,7 +175,6 @@ class PlannedOperations:
             yield from self._wait(self._all_others_serve, "the healthy members serve")
             unhealthy.heal(member)
             yield RECOVERY_US
-            yield from self._wait(self._all_keep_up, "the member has caught up")
         self.unhealthy = None
 
     def _remove_unhealthy(self) -> Steps:
@@ -214,12 +213,6 @@ class PlannedOperations:
     def _all_others_serve(self) -> bool:
         voters = (self.sim.members[voter] for voter in self._configuration().voters)
         return all(voter.serving_gateways() for voter in voters if voter is not self.unhealthy)
-
-    def _all_keep_up(self) -> bool:
-        """A member that needs a snapshot takes longer: each reordered chunk costs it a second."""
-        if (leader := self.sim.leader()) is None:
-            return False
-        return not any(map(leader.consensus.health.problems, leader.node.configuration.voters))
 
     def _is_healthy(self) -> bool:
         if (leader := self.sim.leader()) is None:

@@ -111,7 +111,7 @@ def test_a_member_that_is_elected_with_a_stalled_applier(
     member.applier.frozen = True
     sim.write(Put(b"k"))
     sim.until(lambda: member.node.muted, 3)
-    move_leader(sim, member)
+    sim.first.node.transfer_leadership(member.id)
     sim.wait(0.3)
     assert line(Cause.APPLIER_STALLED, sim.leader()) in caplog.messages
     assert "the applier is stalled" not in caplog.text
@@ -122,7 +122,7 @@ def test_a_stalled_applier_without_a_healthy_successor(sim: FaultFreeCluster, ca
     member.applier.frozen = True
     sim.write(Put(b"k"))
     sim.until(lambda: member.node.muted, 3)
-    move_leader(sim, member)
+    sim.first.node.transfer_leadership(member.id)
     sim.first.log_disk_full = sim.others[0].log_disk_full = True
     sim.wait(1.8)
     assert caplog.text.count("the applier is stalled") == 1

@@ -29,7 +29,6 @@ from operator import attrgetter
 from kvnode._core.shared import metrics
 from kvnode.base.codes import Code
 from kvnode.base.errors import PeerError
-from kvnode.base.integer_types import MemberID
 from kvnode.net.frames import ChangeMember, Frame, MemberChanged, split_deadline
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.members import MemberOp, decode_author
@@ -40,6 +39,7 @@ from kvnode.raft.node import RaftNode
 from kvnode.raft.types import LEADER
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership.proposer import MemberChangeProposer, MemberRequest
+from kvnode.server.consensus.membership.requested_transfer import RequestedTransfer
 from kvnode.server.consensus.membership.table import AppliedTable
 from kvnode.server.consensus.safeguards.leadership_transfer import LeadershipTransfer
 from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
@@ -53,7 +53,7 @@ LATE_SECONDS = 1.0  # time for a former leader to respond to changes that it com
 
 
 class MemberRequests:
-    """A request waits in `queue`, and then moves to `proposer`, `forwarded` or `transfer`."""
+    """A request moves from `queue` to `proposer`, `forwarded` or `requested_transfer`."""
 
     # True while requests are queued. Each turn reads it, and attrgetter needs no Python call.
     wants_turn = property(attrgetter("queue"))
@@ -81,8 +81,10 @@ class MemberRequests:
         self.forwarded: dict[int, MemberRequest] = {}  # to the leader, by token
         # The tokens start at random, because the leader may still answer this member's last run.
         self.last_token = node.config.random.getrandbits(62)
-        self.transfer: MemberRequest | None = None  # the leadership transfer in progress
         self.timeout = 2 * context.config.election_timeout / 1000
+        self.requested_transfer = RequestedTransfer(
+            context.config, loop, node, leadership_transfer, applied, self.timeout
+        )
         health = leadership_transfer.health
         self.proposer = MemberChangeProposer(
             context.config, loop, node, members, health, stale_copy_guard, upgrade, self.timeout
@@ -155,7 +157,7 @@ class MemberRequests:
             request.reply(Code.LEADER_CHANGED)
             return True
         if request.op == MemberOp.MOVE_LEADER:
-            self.move_leader(request)
+            self.requested_transfer.accept(request)
             return True
         if self.leads():
             uncommitted = node.pending_configuration_index > node.log.committed
@@ -220,22 +222,6 @@ class MemberRequests:
         self.forwarded[self.last_token] = request
         return True
 
-    def move_leader(self, request: MemberRequest) -> None:
-        """Start a leadership transfer. As in etcd, only the leader itself accepts this request."""
-        node = self.node
-        if not self.leads():
-            request.reply(Code.NOT_LEADER)
-        elif request.member not in node.configuration.voters:
-            request.reply(Code.BAD_TRANSFEREE)
-        elif request.member == node.id:
-            request.reply(Code.OK, member=node.id)
-        elif self.transfer is not None:
-            request.reply(Code.TRANSFER_TIMEOUT)
-        else:
-            request.since = self.loop.now
-            self.transfer = request
-            node.transfer_leadership(MemberID(request.member))
-
     # --- responding -------------------------------------------------------------------------------
 
     def on_response(self, frame: ReceivedFrame) -> None:
@@ -267,9 +253,7 @@ class MemberRequests:
     def on_role(self) -> None:
         """Resolve the requests that a change of leader or term has completed or put in doubt."""
         node = self.node
-        if self.transfer is not None and node.leader == self.transfer.member:
-            self.transfer.reply(Code.OK, member=node.leader)
-            self.transfer = None
+        self.requested_transfer.on_role()
         self.proposer.on_role()
         if self.queue:  # it may have waited for a change that has just failed
             self.loop.turn_within(0)  # this turn is already past `end_turn`
@@ -279,11 +263,9 @@ class MemberRequests:
         self.confirm_removals()
 
     def on_tick(self) -> None:
-        """Time out the transfer, and the requests that a former leader has not answered."""
+        """Advance a requested transfer, and time out what a former leader has not answered."""
+        self.requested_transfer.on_tick()
         now = self.loop.now
-        if self.transfer is not None and now > self.transfer.since + self.timeout:
-            self.transfer.reply(Code.TRANSFER_TIMEOUT)
-            self.transfer = None
         for token, request in list(self.forwarded.items()):
             # If one of two voters removes itself as the leader, only the next leader commits that
             # (raft/membership). The change of leader is then no sign of failure.

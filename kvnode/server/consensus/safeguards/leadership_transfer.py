@@ -1,4 +1,4 @@
-"""Transfers leadership when the leader stops, is removed, or can't do its work.
+"""Transfers leadership on request, or when the leader stops, is removed, or can't do its work.
 
 Raft would keep a leader with a full disk or a corrupt database, because it still sends heartbeats.
 A transfer also spares the others the wait for an election: the leader brings a successor up to
@@ -27,7 +27,7 @@ FULL_DISK_SECONDS = 10.0
 POLL_SECONDS = 0.005
 SILENCE_PART = 0.3  # of the stall timeout: three heartbeats by default
 # With these causes, the leader had better stay than pass its role to another unhealthy member.
-NEED_HEALTHY_SUCCESSOR = (Cause.DISK_FULL, Cause.APPLIER_STALLED)
+NEED_HEALTHY_SUCCESSOR = (Cause.REQUESTED, Cause.DISK_FULL, Cause.APPLIER_STALLED)
 
 
 @dataclass

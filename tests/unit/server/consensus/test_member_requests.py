@@ -185,7 +185,18 @@ def test_a_second_transfer_does_not_replace_the_first() -> None:
     leader = Leader()
     leader.ask(change(MemberOp.MOVE_LEADER, TWO))
     leader.ask(change(MemberOp.MOVE_LEADER, THREE))
-    assert leader.codes == [Code.TRANSFER_TIMEOUT] and leader.node.transferee == TWO
+    assert leader.codes == [Code.TRANSFER_TIMEOUT] and leader.choose_successor() == TWO
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+def test_a_transfer_to_a_member_in_quarantine_fails_at_once(is_known: bool) -> None:
+    leader = Leader()
+    leader.unhealthy[TWO] = [Problem.QUARANTINED if is_known else Problem.SILENT]
+    leader.ask(change(MemberOp.MOVE_LEADER, TWO))
+    assert bool(leader.codes) == is_known
+    leader.unhealthy[TWO] = [Problem.QUARANTINED]
+    leader.membership.requests.on_tick()
+    assert leader.codes == [Code.BAD_TRANSFEREE] and leader.node.ready() is None
 
 
 def test_a_joining_node_can_remove_only_a_silent_member() -> None:
@@ -368,7 +379,8 @@ def test_a_transfer_that_does_not_finish_times_out() -> None:
     leader = Leader()
     leader.ask(change(MemberOp.MOVE_LEADER, TWO))
     leader.loop.now += leader.membership.requests.timeout + 1
+    assert not leader.choose_successor()
     with patch.object(leader.membership.attributes, "publish"):
         leader.membership.on_tick()
     leader.ask(change(MemberOp.MOVE_LEADER, THREE))  # is no longer refused
-    assert leader.codes == [Code.TRANSFER_TIMEOUT] and leader.node.transferee == THREE
+    assert leader.codes == [Code.TRANSFER_TIMEOUT] and leader.choose_successor() == THREE
