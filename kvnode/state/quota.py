@@ -47,6 +47,7 @@ def stored_max(stored_bytes: int, used_bytes: int, quota_bytes: int, request_byt
 
     Gateways write the result into the log, so that the quota holds inside an entry and before the
     alarm arrives. It leaves room for two requests above the quota, so that the alarm is raised.
+    The leader raises a lower result to its own, because a member that lags has an outdated one.
 
     `used_bytes` measures this member's pages, and differs between members. `stored_bytes` is the
     same on all, so they all refuse the same write. For example, with 10 MiB left in the quota and

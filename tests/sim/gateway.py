@@ -407,11 +407,13 @@ class Gateway:
             )
             return
         stored_max = counters.get(STORED_MAX)
+        is_nearly_full = False
         if operation.sequence:
             checks.open_attempts[attempt] += 1
             self.host.sim.late_writes.on_read(self, operation)
             self.writes += 1
-            if self.writes % NEARLY_FULL_EVERY == 0 and not self.host.sim.planned:
+            is_nearly_full = self.writes % NEARLY_FULL_EVERY == 0 and not self.host.sim.planned
+            if is_nearly_full:
                 counters.set(STORED_MAX, self.host.machine.stored_bytes + NEARLY_FULL_BYTES)
         elif not operation.serializable and counters.get(COMMIT) & SOLE:
             self.world.count(Effect.SOLE_VOTER_READ)
@@ -427,6 +429,8 @@ class Gateway:
             on_read=lambda: read_at.append(self.snapshot_index()),
         )
         counters.set(STORED_MAX, stored_max)
+        if is_nearly_full and (leader := self.host.sim.leader()):
+            leader.counters.set(STORED_MAX, 0)  # until its next report, it raises no write's quota
         self.turns.soon()
 
     def count_write(self, operation: Operation, code: int, refused: bool) -> None:

@@ -18,6 +18,8 @@ cdef enum:
     ENVELOPE_GROUP_FLAGS = 1  # all known group flags
     ENVELOPE_REQUEST_FLAGS = 0  # all known request flags
 
+    QUOTA_WITHOUT_ROOM = 1  # the smallest stored_max, because 0 means no quota
+
     STATE_EXECUTED = 0
     STATE_REPEATED = 1  # answered from the stored outcome
     STATE_REFUSED = 2  # nothing was executed or consumed; the group's code is the reason

@@ -473,14 +473,21 @@ def is_batch(bytes data not None):
     return envelope_check_batch(data, len(data), &groups, &requests) == ITEM_READ
 
 
-cdef void set_times(uint8_t *batch, size_t size, uint64_t time_ms) noexcept nogil:
-    """Sets the time of each group. The state machine refuses a batch with a malformed one."""
+cdef void stamp_groups(
+    uint8_t *batch, size_t size, uint64_t time_ms, uint64_t stored_max
+) noexcept nogil:
+    """Sets the leader's fields in each group. The state machine refuses a malformed batch."""
     cdef kv_rd reader = kv_rd(batch, batch + size, 0)
     cdef uint32_t left
     cdef RequestGroup group
+    cdef GroupHeader *header
     envelope_read_head(&reader, &left)
     while envelope_next_group(&reader, &left, &group) == ITEM_READ:
-        (<GroupHeader *>(group.body.p - ENVELOPE_GROUP_BYTES)).time_ms = time_ms
+        header = <GroupHeader *>(group.body.p - ENVELOPE_GROUP_BYTES)
+        header.time_ms = time_ms
+        # A member that lags has not seen the latest compaction, so its bound may be too low.
+        if header.stored_max > QUOTA_WITHOUT_ROOM:
+            header.stored_max = max(header.stored_max, stored_max)
 
 
 def batch_format(bytes batch not None):
@@ -488,10 +495,11 @@ def batch_format(bytes batch not None):
     return envelope_format(batch)
 
 
-def merge(batches, uint64_t time_ms=0, uint8_t format=ENVELOPE_FORMAT_FIRST):
+def merge(batches, uint64_t time_ms=0, uint8_t format=ENVELOPE_FORMAT_FIRST, uint64_t stored_max=0):
     """Returns one batch with the groups of all `batches`, in order.
 
-    A leader turns proposals into an entry this way, and passes its clock and the format in force.
+    A leader turns proposals into an entry this way. It passes its clock, the format in force, and
+    its own `stored_max`, to which it raises the groups' quotas.
     Only the batch headers are checked here.
     Errors: DecodeError, TypeError.
     """
@@ -523,5 +531,5 @@ def merge(batches, uint64_t time_ms=0, uint8_t format=ENVELOPE_FORMAT_FIRST):
         )
         at += len(batch) - ENVELOPE_HEAD_BYTES
     if time_ms:
-        set_times(out, size, time_ms)
+        stamp_groups(out, size, time_ms, stored_max)
     return merged

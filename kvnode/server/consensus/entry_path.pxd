@@ -13,7 +13,7 @@ from kvnode.storage.wal.log cimport Log
 
 cdef dict armed
 cdef uint64_t SOLE
-cdef int APPLIED, COMMIT
+cdef int APPLIED, COMMIT, STORED_MAX
 cdef object encode_message, merge
 
 cdef class EntryPath:

@@ -23,7 +23,7 @@ import logging
 from collections.abc import Callable
 
 from kvnode._core.codec.envelope import merge
-from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, SharedCounters
+from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, STORED_MAX, SharedCounters
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.integer_types import MemberID
 from kvnode.base.limits import KIB
@@ -91,8 +91,9 @@ class EntryPath:
             return []
         if not self._wal.reserve_space(size):
             return proposals.take(len(batches))
+        entry = merge(batches, self._wall_us() // 1000, format, self._counters.get(STORED_MAX))
         try:
-            self._node.propose(merge(batches, self._wall_us() // 1000, format))
+            self._node.propose(entry)
         except ProposalRefusedError:
             return []
         if armed:

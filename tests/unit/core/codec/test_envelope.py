@@ -177,6 +177,17 @@ def test_a_count_without_requests_allocates_nothing():
         codec_probe.parse_batch(bytes(data))
 
 
+@pytest.mark.parametrize(
+    ("proposed", "leaders", "result"),
+    [(500, 900, 900), (900, 500, 900), (500, 0, 500), (0, 900, 0), (1, 900, 1)],
+)
+def test_a_leader_raises_a_quota_unless_there_is_none_or_a_disk_is_full(proposed, leaders, result):
+    merged = envelope.merge(
+        [envelope.build_batch([{"requests": [], "stored_max": proposed}])], 7, stored_max=leaders
+    )
+    assert merged == envelope.build_batch([{"requests": [], "stored_max": result, "time_ms": 7}])
+
+
 def test_merge_refuses_a_part_without_a_header():
     with pytest.raises(DecodeError, match="batch to merge: malformed"):
         envelope.merge([GOLDEN, b"\x01\0\0"])

@@ -52,7 +52,7 @@ def test_a_forwarded_batch_that_would_stop_the_appliers_is_refused(
 def test_a_proposal_waits_for_a_busy_leader_but_not_for_a_full_disk() -> None:
     cluster, wal, proposals = Cluster(3, 1, uncommitted_bytes_max=10), Mock(), Proposals()
     node = cluster.elect(ONE)
-    path = EntryPath(node, wal, Mock(), Mock(), Mock(), Mock(), int)
+    path = EntryPath(node, wal, Mock(), Mock(get=lambda _: 0), Mock(), Mock(), int)
     index, _ = node.propose(bytes(10))
     proposals.add(None, BATCH)
     assert path.propose(proposals, versions.FORMAT_FIRST) == [] and proposals.waiting
