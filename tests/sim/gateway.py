@@ -244,6 +244,7 @@ class Gateway:
             consensus=self.consensus,
             applier=self.applier,
         )
+        self.paths.admission.newest = self.newest
         readiness = Readiness(
             context, self.incarnation, self.turns, self.cluster, self.paths, on_ready=lambda: None
         )

@@ -44,7 +44,6 @@ class Users:
         self.gateway = gateway
         self.host = gateway.host
         self.admission = gateway.paths.admission
-        self.admission.newest = gateway.newest
         self.stored = StoredUsers(gateway.view)
         self.tokens = SimpleTokens(
             self.admission,

@@ -1,7 +1,7 @@
 # distutils: language = c++
 """The memory that a gateway holds for each client. See memory_accounts.pyx."""
 
-from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libcpp cimport bool as cpp_bool
 from libcpp.list cimport list as linked_list
 from libcpp.vector cimport vector
@@ -39,10 +39,10 @@ cdef enum Queue:
 cdef enum WaitReason:
     NO_WAIT
     WAIT_EARLIER_WRITE  # an earlier write of its client waits in the same queue
-    WAIT_DELETE_ESTIMATE  # the memory for its deletes has not been estimated yet
+    WAIT_ESTIMATE  # the memory for its deletes and its response has not been estimated yet
     WAIT_WRITE_WINDOW  # the write window is full, or its client has its share of it
     WAIT_RANGE_SCANS  # the open writes have too many scans
-    WAIT_UNREAD_OUTPUT  # its client has no room for the response
+    WAIT_UNREAD_OUTPUT  # its client or the gateway has no room for the response
 
 # Copies of the thresholds that C code reads. config/memory_plan explains each.
 cdef struct Thresholds:
@@ -56,9 +56,10 @@ cdef struct Pools:
 
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
-    uint16_t writer  # the number of its ResponseWriter
+    uint8_t writer  # the number of its ResponseWriter
     uint8_t kind  # of a native request
     uint8_t wait_reason  # the last WaitReason that delayed a write
+    cpp_bool has_response_room  # the write's large response was admitted before it was proposed
     uint32_t account
     uint32_t conn  # the writer defines the meaning of conn, generation and id
     uint32_t generation
@@ -74,11 +75,16 @@ cdef struct SessionPosition:
     uint64_t sequence
     uint64_t lowest  # the lowest sequence whose response the client still awaits
 
-# How far gateway/delete_memory has got with a write. It starts as all zeros.
-cdef struct DeleteEstimate:
-    uint64_t bytes  # the result
+# What a write, or one of its operations, will take. Both are in bytes.
+cdef struct WriteSize:
+    uint64_t memory  # in all processes of the node, with the copies of the response
+    uint64_t response
+
+# How far gateway/write_estimates has got with a write. It starts as all zeros.
+cdef struct WriteEstimate:
+    WriteSize size  # the result
     size_t batch_at  # where the current Txn of a batch starts
-    vector[uint64_t] scans  # the bytes so far for each delete or Range of that Txn, depth first
+    vector[WriteSize] scans  # the size so far of each scan in that Txn, depth first
     vector[uint8_t] next_key  # of the last of those; empty if it is complete
     uint64_t keys_left  # until that one reaches its limit
 
@@ -88,12 +94,12 @@ cdef struct WaitingRequest:
     SessionPosition position
     uint8_t kind  # KIND_RANGE for all reads
     uint8_t read_flags  # READ_* of read_queue.pxd
-    cpp_bool needs_estimate  # the memory for the write's deletes has not been estimated yet
+    cpp_bool needs_estimate  # the write's `estimate` is not complete yet
     cpp_bool returns_values  # of a write
     int scans  # the key ranges in a write
     double deadline  # of a write (gateway/deadlines)
     uint64_t turn  # in which a write began to wait
-    DeleteEstimate estimate
+    WriteEstimate estimate
     vector[uint8_t] body
 
 # One client: a connection, or a call made inside the process.
@@ -249,6 +255,7 @@ cdef class MemoryAccounts:
 
     cdef bint admit_response(self, const Account *account, uint64_t size) noexcept nogil
     cdef bint admit_whole(self, const Account *account, uint64_t size) noexcept nogil
+    cdef bint admit_write_response(self, const Account *account, uint64_t size) noexcept nogil
     cdef void move_ceiling(self) noexcept nogil
 
     cdef WaitingRequest *add_waiting(

@@ -18,7 +18,8 @@ asking is refused. With the default limits:
   (`wait_if_congested`). It is *full* at 640 MiB. Clients above an equal share then get no more
   output.
 - Large responses wait while 160 MiB are unsent (`admit_response`). One that is sent only when it is
-  *whole* gets all its memory at once (`admit_whole`).
+  *whole* gets all its memory at once (`admit_whole`). A write waits for its response's room before
+  it is proposed (`admit_write_response`).
 
 Two more states are set from outside. The gateway is *overloaded* while too many requests are in
 execution, which counts as tight. It is *exhausted* while the measured size of the process is at the
@@ -84,6 +85,15 @@ cdef inline int64_t unread_bytes(const Account *account, Output output) noexcept
     """
     cdef int64_t excess = account.stream_excess + (account.unary_excess if output == SMALL else 0)
     return account.out_bytes - excess
+
+
+cdef inline bint admit_to_pool(MemoryAccounts accounts) noexcept nogil:
+    """Returns whether the unsent responses of all clients leave room for another large one."""
+    cdef int64_t unsent = accounts.out_bytes + accounts.buffered_bytes
+    if unsent >= max(accounts.pools.responses, accounts.ceiling):
+        return False
+    accounts.stalled_ticks = 0
+    return True
 
 
 cdef int count_source(dict connections, AccountHolder holder, int sign) except -1:
@@ -369,12 +379,7 @@ cdef class MemoryAccounts:
         """Returns whether a response of this size, or its next part, may be queued now."""
         if <int64_t> size <= self.limits.small or account.number == NODE_ACCOUNT:
             return True
-        if self.for_output(account, LARGE_READ) != GO:
-            return False
-        if self.out_bytes + self.buffered_bytes >= max(self.pools.responses, self.ceiling):
-            return False
-        self.stalled_ticks = 0
-        return True
+        return self.for_output(account, LARGE_READ) == GO and admit_to_pool(self)
 
     cdef bint admit_whole(self, const Account *account, uint64_t size) noexcept nogil:
         """The same for a response that takes all its memory at once.
@@ -388,6 +393,20 @@ cdef class MemoryAccounts:
         if self.whole_bytes >= self.pools.responses and self.for_output(account, LARGE_READ) == GO:
             self.whole_waits |= not self.can_reserve(size)
         return not self.whole_waits and self.admit_response(account, size)
+
+    cdef bint admit_write_response(self, const Account *account, uint64_t size) noexcept nogil:
+        """The same for the large response of a write, which is whole on every port.
+
+        It takes its memory only when the write has run. But the scheduler limits the responses of
+        the open writes to one more pool (gateway/write_scheduler), and `can_reserve` leaves that
+        much free. `may_start_write` checks the client's own output.
+        """
+        if account.number == NODE_ACCOUNT:
+            return True
+        cdef bint is_pool_used = self.out_bytes + self.buffered_bytes >= self.pools.responses
+        if is_pool_used and not self.can_reserve(size):
+            return False
+        return admit_to_pool(self)
 
     cdef bint can_reserve(self, int64_t n) noexcept nogil:
         """Whether n more bytes fit, even if all admitted requests arrive."""
@@ -567,9 +586,10 @@ cdef class MemoryAccounts:
         if self.for_output(account, WRITE_VALUES if returns_values else SMALL) != GO:
             return False
         # The size of the returned values is known only after the write has run, when it is too late
-        # to wait. So each such write reserves the size of the client's recent responses. The first
-        # estimate is 16 MiB, so three such writes fit into 48 MiB, and the fourth waits. A sole
-        # write always starts, or an estimate above the limit would block it for ever.
+        # to wait. It may depend on the client's other open writes, which no estimate from the
+        # database includes. So each such write reserves the size of the client's recent responses.
+        # The first estimate is 16 MiB, so three such writes fit into 48 MiB, and the fourth waits.
+        # A sole write always starts, or an estimate above the limit would block it for ever.
         if not returns_values or account.expected == 0:
             return True
         cdef int64_t unread = unread_bytes(account, WRITE_VALUES) + account.expected

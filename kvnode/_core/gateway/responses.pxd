@@ -37,6 +37,7 @@ cdef class ResponseWriter:
             writer=self.number,
             kind=0,
             wait_reason=NO_WAIT,
+            has_response_room=False,
             account=account,
             conn=conn,
             generation=generation,

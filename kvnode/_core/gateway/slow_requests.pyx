@@ -19,8 +19,8 @@ from libc.string cimport memset
 
 from kvnode._core.admission.memory_accounts cimport (
     NO_WAIT,
-    WAIT_DELETE_ESTIMATE,
     WAIT_EARLIER_WRITE,
+    WAIT_ESTIMATE,
     WAIT_RANGE_SCANS,
     WAIT_UNREAD_OUTPUT,
     WAIT_WRITE_WINDOW,
@@ -40,7 +40,7 @@ cdef enum:
 cdef dict WAIT_NAMES = {
     NO_WAIT: "",
     WAIT_EARLIER_WRITE: "earlier-write",
-    WAIT_DELETE_ESTIMATE: "delete-estimate",
+    WAIT_ESTIMATE: "memory-estimate",
     WAIT_WRITE_WINDOW: "write-window",
     WAIT_RANGE_SCANS: "range-scans",
     WAIT_UNREAD_OUTPUT: "unread-output",

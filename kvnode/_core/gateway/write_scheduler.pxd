@@ -11,6 +11,7 @@ from kvnode._core.admission.memory_accounts cimport (
     SessionPosition,
     WaitReason,
     WaitingRequest,
+    WriteSize,
 )
 from kvnode._core.bytes.buf cimport kv_arena, kv_slice
 from kvnode._core.codec.request_checks cimport RequestShape
@@ -53,6 +54,9 @@ cdef class WriteScheduler:
         kv_slice body,
         const RequestShape *shape,
     ) except -1
+    cdef bint needs_estimate(
+        self, const Account *client, const Write *write, const RequestShape *shape
+    ) noexcept
     cdef WaitReason why_wait(
         self, const Write *write, bint is_first, bint needs_estimate, double hold_until
     ) noexcept
@@ -67,5 +71,6 @@ cdef class WriteScheduler:
         self, Account *account, int queue, uint64_t until, vector[Refusal] &refusals
     ) except -1
     cdef bint release_request(self, WaitingRequest *waiting, int queue) except -1
-    cdef Status charge_deletes(self, WaitingRequest *waiting, Code *code) except STATUS_RAISED
+    cdef Status charge_estimate(self, WaitingRequest *waiting, Code *code) except STATUS_RAISED
+    cdef uint64_t scans_for(self, WriteSize size) noexcept
     cdef Status continue_estimate(self, WaitingRequest *waiting, Code *code) except STATUS_RAISED

@@ -19,10 +19,13 @@ Invariants:
      expensive requests.
   4. Under a memory limit, a delete that can't fit is refused. Other deletes, and revokes, count as
      scans by their share of the memory. So those that reach the Raft log together fit together.
-     They wait for their estimate, which counts towards their client's share of a turn.
+  5. Likewise, a write with a large response counts as scans by its share of the memory for unsent
+     responses. Like a large read, it also waits while too many responses are unsent.
+  6. For 4 and 5, a write waits for its estimate (write_estimates.pyx). That work counts towards its
+     client's share of a turn.
 """
 
-from libc.stdint cimport uint8_t
+from libc.stdint cimport int64_t, uint8_t
 from libcpp cimport bool as cpp_bool
 from libcpp.algorithm cimport stable_sort
 
@@ -33,8 +36,8 @@ from kvnode._core.admission.memory_accounts cimport (
     QUEUES,
     READS,
     VALUE_WRITES,
-    WAIT_DELETE_ESTIMATE,
     WAIT_EARLIER_WRITE,
+    WAIT_ESTIMATE,
     WAIT_RANGE_SCANS,
     WAIT_UNREAD_OUTPUT,
     WAIT_WRITE_WINDOW,
@@ -42,7 +45,7 @@ from kvnode._core.admission.memory_accounts cimport (
 )
 from kvnode._core.bytes.buf cimport kv_arena_free, kv_arena_init, kv_slice
 from kvnode._core.codec.request_checks cimport RequestShape
-from kvnode._core.gateway.delete_memory cimport estimate_has_started, estimate_step
+from kvnode._core.gateway.write_estimates cimport estimate_has_started, estimate_step
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.kind_properties cimport may_only_read
@@ -59,7 +62,7 @@ from kvnode._core.shared.work cimport (
 from kvnode._core.storage.store cimport STATUS_OK, STATUS_PAUSED
 from kvnode._core.watch.watch_hub cimport WatchHub
 
-from kvnode.base.limits import OPEN_SCANS_MAX, SESSION_WINDOW
+from kvnode.base.limits import OPEN_SCANS_MAX, RESPONSE_BYTES_MAX, SESSION_WINDOW
 
 
 cdef enum:
@@ -72,6 +75,7 @@ cdef enum:
 
 # The rest of the gateway's deduplication window is for requests from Python, which can't wait here.
 cdef uint64_t OWN_WINDOW_USED_MAX = SESSION_WINDOW * 3 // 4
+cdef int64_t response_bytes_max = RESPONSE_BYTES_MAX
 
 
 cdef inline bint passes_window(
@@ -99,6 +103,11 @@ cdef inline bint is_its_turn(
     if others_wait and client.waiting_count == 0:
         return False
     return client.write_bytes * sharers < window
+
+
+cdef inline uint64_t large_response_bytes(MemoryAccounts accounts, WriteSize size) noexcept:
+    """Returns the size of a write's response, or 0 if it is so small that it never waits."""
+    return size.response if <int64_t> size.response > accounts.limits.small else 0
 
 
 cdef cpp_bool has_waited_longer(Account *a, Account *b) noexcept nogil:
@@ -165,15 +174,13 @@ cdef class WriteScheduler:
             body=body,
             scans=min(shape.scans, <size_t> self.scans_max),
             deadline=self.deadlines.current(),
-            returns_values=shape.values != 0,
+            returns_values=shape.values != 0 and kind != KIND_TXN_BATCH,
+            large_response_bytes=0,
         )
         # A publication or a batch of Txns enters the Raft log even if it writes nothing.
         if may_only_read(kind) and shape.writes == 0:
             write.scans = self.scans_max  # any reader may send it, so only one is open at a time
-        cdef bint may_be_large = (
-            kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE) or shape.large_ops != 0
-        )
-        cdef bint needs_estimate = self.delete_bytes_max != 0 and may_be_large
+        cdef bint needs_estimate = self.needs_estimate(client, &write, shape)
         # A native client (`is_ordered`) sends writes without awaiting the earlier ones. With two
         # queues, its put could overtake its own transaction, so all its writes share one.
         cdef bint may_pass = not write.returns_values and not client.is_ordered
@@ -193,6 +200,19 @@ cdef class WriteScheduler:
         self.record_wait(waiting, reason)
         return 0
 
+    cdef bint needs_estimate(
+        self, const Account *client, const Write *write, const RequestShape *shape
+    ) noexcept:
+        """Returns whether a write may have a large response, or exceed a memory limit."""
+        if write.returns_values:
+            # A compare-and-swap returns one value at most. Its estimate would add a lookup to the
+            # most frequent kind of transaction, so a client with small responses gets none.
+            is_single_value = shape.values == 1 and shape.large_ops == 0
+            return not is_single_value or client.estimate > self.accounts.limits.small
+        if self.delete_bytes_max == 0:
+            return False
+        return write.kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE) or shape.large_ops != 0
+
     cdef WaitReason why_wait(
         self, const Write *write, bint is_first, bint needs_estimate, double hold_until
     ) noexcept:
@@ -208,13 +228,16 @@ cdef class WriteScheduler:
         if not is_first:
             return WAIT_EARLIER_WRITE
         if needs_estimate:
-            return WAIT_DELETE_ESTIMATE
+            return WAIT_ESTIMATE
         if self.proposer.own_window_used() >= OWN_WINDOW_USED_MAX:  # the applier would refuse it
             return WAIT_WRITE_WINDOW
         if not self.fits_window(client, write.body.n, hold_until):
             return WAIT_WRITE_WINDOW
         if not self.accounts.may_start_write(client, write.returns_values):
             return WAIT_UNREAD_OUTPUT
+        if write.large_response_bytes:
+            if not self.accounts.admit_write_response(client, write.large_response_bytes):
+                return WAIT_UNREAD_OUTPUT
         # If another write already waits for the open scans to end, this one must not overtake it.
         if write.scans:
             if self.scans_wait:
@@ -326,10 +349,10 @@ cdef class WriteScheduler:
             # A request whose caller has left is only removed from the queue.
             if self.writers.of(&waiting.ref).alive(&waiting.ref):
                 code = CODE_OK
-                if waiting.needs_estimate and self.charge_deletes(waiting, &code) == STATUS_PAUSED:
+                if waiting.needs_estimate and self.charge_estimate(waiting, &code) == STATUS_PAUSED:
                     # The write stays first in its queue. Its estimate continues in the next
                     # iteration, unless the client's share of the turn is used up.
-                    self.record_wait(waiting, WAIT_DELETE_ESTIMATE)
+                    self.record_wait(waiting, WAIT_ESTIMATE)
                     progressed = True
                     continue
                 # If the first request must go on waiting, so must those after it (invariant 1).
@@ -370,6 +393,7 @@ cdef class WriteScheduler:
             scans=waiting.scans,
             deadline=deadline,
             returns_values=waiting.returns_values,
+            large_response_bytes=large_response_bytes(self.accounts, waiting.estimate.size),
         )
         cdef WaitReason reason = self.why_wait(
             &write, is_first=True, needs_estimate=waiting.needs_estimate, hold_until=hold_until
@@ -383,9 +407,9 @@ cdef class WriteScheduler:
         self.accounts.charge_work(&waiting.ref, work_done() - before, work_clock() - started)
         return True
 
-    # --- deletes --------------------------------------------------------------------------------
+    # --- estimates ------------------------------------------------------------------------------
 
-    cdef Status charge_deletes(self, WaitingRequest *waiting, Code *code) except STATUS_RAISED:
+    cdef Status charge_estimate(self, WaitingRequest *waiting, Code *code) except STATUS_RAISED:
         """Adds a write's share of the memory to its scans. Returns as `estimate_step` does."""
         cdef uint64_t before = work_done()
         cdef uint64_t started = work_clock()
@@ -394,13 +418,21 @@ cdef class WriteScheduler:
         self.accounts.charge_work(&waiting.ref, work_done() - before, work_clock() - started)
         if rc != STATUS_OK or code[0] != CODE_OK:
             return rc
-        cdef uint64_t memory = waiting.estimate.bytes
-        cdef uint64_t scans_max = self.scans_max
-        # A delete that needs all of `parallel_deletes` counts as all scans, so it runs alone.
-        cdef uint64_t scans_for_memory = memory * scans_max // self.accounts.budget.parallel_deletes
-        waiting.scans = min(waiting.scans + scans_for_memory, scans_max)
+        cdef uint64_t scans = waiting.scans + self.scans_for(waiting.estimate.size)
+        waiting.scans = min(scans, <uint64_t> self.scans_max)
         waiting.needs_estimate = False
         return STATUS_OK
+
+    cdef uint64_t scans_for(self, WriteSize size) noexcept:
+        """Returns a write's share of the memory in scans. With all of them, it runs alone."""
+        cdef uint64_t for_memory = 0, for_response = 0
+        # The applier builds the responses of all open writes at once, and has a limit for that.
+        cdef uint64_t room = min(self.accounts.pools.responses, response_bytes_max)
+        if self.delete_bytes_max:
+            for_memory = size.memory * self.scans_max // self.accounts.budget.parallel_deletes
+        if large_response_bytes(self.accounts, size):
+            for_response = 1 + size.response * self.scans_max // room
+        return max(for_memory, for_response)
 
     cdef Status continue_estimate(self, WaitingRequest *waiting, Code *code) except STATUS_RAISED:
         """Runs one step of `estimate_step`. A user without permission learns nothing from it."""

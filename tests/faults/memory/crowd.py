@@ -33,7 +33,8 @@ VALUE_BYTES = 100_000
 PUT_BYTES = 1_400_000
 LIMIT_PER_JSON_CLIENT = 2 << 20  # because a body that waits holds up to 512 KiB
 READS = ("list", "sorted list", "read-only txn", "stream", "watch")
-WRITES = ("put", "txn", "batch")
+WRITES = ("put", "txn", "batch", "txn with list", "txn with gets")
+TXN_OPS_MAX = 128
 JSON_PATHS = {Kind.RANGE: "kv/range", Kind.PUT: "kv/put", Kind.TXN: "kv/txn", Kind.WATCH: "watch"}
 
 
@@ -67,6 +68,7 @@ def request_of(name: str, size: int, protocol: str = "native") -> Request:
     keys = size // VALUE_BYTES
     span = {"key": key_of(0), "range_end": key_of(keys)}
     put = {"key": b"written", "value": bytes(min(size, PUT_BYTES))}
+    small_put = {"request_put": {"key": b"written"}}
     if name == "stream" and protocol != "json":
         return Request(Kind.RANGE_STREAM, pb.RangeRequest(**span), keys)
     if name in ("list", "stream"):
@@ -82,6 +84,12 @@ def request_of(name: str, size: int, protocol: str = "native") -> Request:
     if name == "txn":
         operations = [{"request_put": put}, {"request_range": {"key": key_of(0)}}]
         return Request(Kind.TXN, pb.TxnRequest(success=operations), 1)
+    if name == "txn with list":
+        operations = [small_put, {"request_range": span}]
+        return Request(Kind.TXN, pb.TxnRequest(success=operations), keys)
+    if name == "txn with gets":
+        gets = [{"request_range": {"key": key_of(n)}} for n in range(min(keys, TXN_OPS_MAX - 1))]
+        return Request(Kind.TXN, pb.TxnRequest(success=[small_put, *gets]), len(gets))
     if name == "batch" and protocol == "native":
         puts = [
             {"key": b"batch/%d" % n, "value": bytes(VALUE_BYTES)} for n in range(min(keys, 160))
@@ -97,7 +105,7 @@ def random_plans(rng: random.Random, limit: int, total: int) -> list[Plan]:
     """
     size_max = min(limit // 8, 20_000_000)
     protocols = rng.sample(list(CLIENTS), rng.randint(1, len(CLIENTS)))
-    names = rng.sample(READS + WRITES, rng.choice([1, 2, 3, 8]))
+    names = rng.sample(READS + WRITES, rng.choice([1, 2, 3, len(READS + WRITES)]))
     sizes = [rng.randint(VALUE_BYTES, rng.choice([PUT_BYTES, size_max])) for _ in range(3)]
     requests = {
         choice: request_of(*choice) for choice in itertools.product(names, sizes, protocols)

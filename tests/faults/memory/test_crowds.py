@@ -108,6 +108,14 @@ def test_a_native_crowd(tmp_path: Path, clients: int, name: str, size: int, limi
     check_crowd(tmp_path, limit, [Plan("native", [request_of(name, size)])] * clients)
 
 
+@pytest.mark.slow(seconds=40)
+@pytest.mark.parametrize("name", ["txn with list", "txn with gets"])
+@pytest.mark.parametrize("protocol", crowd.CLIENTS)
+def test_a_crowd_of_writes_with_large_responses(tmp_path: Path, protocol: str, name: str) -> None:
+    plans = [Plan(protocol, [request_of(name, 8 * MB)])] * 160
+    check_crowd(tmp_path, CLIENTS_BYTES_DEFAULT, plans)
+
+
 @pytest.mark.slow(seconds=20)
 def test_a_crowd_of_python_clients(tmp_path: Path) -> None:
     request = request_of("list", 50 * MB)

@@ -93,6 +93,7 @@ class OneMember:
         self.sinks.add(self.own)
         self.sinks.add(self.freed)
         self.admission = Admission()
+        self.admission.attach(user_of=None, newest=self.newest)
         self.reads = ReadQueue(
             self.sinks,
             self.admission,
@@ -132,6 +133,11 @@ class OneMember:
         self.write()
         assert [code for _, code, _ in self.own.take_responses()] == [Code.OK]
         self.front.set_session(SESSION)
+
+    def newest(self) -> RangeReader:
+        """Returns a snapshot with all applied writes."""
+        self.reader.refresh()
+        return self.reader
 
     def wake(self) -> None:
         """Requests another turn."""

@@ -8,7 +8,6 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.counters import WRITE_WINDOW, SharedCounters
 from kvnode.base.limits import MIB, OPEN_SCANS_MAX
 from kvnode.config.memory_plan import GatewayBudget
@@ -42,8 +41,8 @@ def branches(success: int, failure: int) -> Txn:
         # Only the larger branch counts.
         (MIB, 0, [branches(OPEN_SCANS_MAX - 2, 9), *[scans(1)] * 2], [None, None, "range-scans"]),
         (MIB, 0, [branches(9, OPEN_SCANS_MAX - 2), *[scans(1)] * 2], [None, None, "range-scans"]),
-        (MIB, MIB, [LARGE, scans(1), LARGE], [None, "delete-estimate", "earlier-write"]),
-        (MIB, 0, [SWAP] * 4, [None, None, None, "unread-output"]),
+        (MIB, MIB, [LARGE, scans(1), LARGE], [None, "memory-estimate", "earlier-write"]),
+        (MIB, 0, [SWAP] * 4, ["memory-estimate", *["earlier-write"] * 2, "unread-output"]),
     ],
 )
 def test_the_last_reason_is_logged(
@@ -58,12 +57,6 @@ def test_the_last_reason_is_logged(
     counters.set(WRITE_WINDOW, window)
     accounts = MemoryAccounts(GatewayBudget(deletes=delete_bytes))
     member = OneMember(counters=counters, accounts=accounts)
-
-    def newest() -> RangeReader:
-        member.reader.refresh()
-        return member.reader
-
-    member.admission.attach(user_of=lambda token, name: 0, newest=newest)
     log = SlowLog(1, member.sinks.slow, member.http2, Mock(split=lambda *_: {}), str)
     client = Pair(member.http2)
     for write in writes:

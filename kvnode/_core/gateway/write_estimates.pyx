@@ -1,34 +1,34 @@
 # distutils: language = c++
-"""Estimates the memory that a node would need for a request's deletes.
+"""Estimates the memory that a write would take, and the size of its response.
 
-A short request can delete millions of keys in one transaction. Once it is in the Raft log, every
-member executes it, and again after each restart. So under a memory limit, it is estimated first.
+A short request can delete or return millions of keys in one transaction. Once it is in the Raft
+log, every member executes it, and its response can no longer wait for memory. So it is estimated
+first. Without a memory limit, only the response matters.
 
 The estimate visits every live key of a range, because any smaller sample could miss the few keys or
 values that have most of its bytes. The index has their sizes, so this takes a small part of the
-delete's own time. A Txn counts with its larger branch, because the compares may change. The events
+write's own time. A Txn counts with its larger branch, because the compares may change. The events
 for this gateway's watches count too, because it holds those of a whole revision at once.
-So do the Ranges of a Txn: one that reads keys and then deletes them needs as much memory as a
-delete that returns their values (prev_kv).
 
 The count runs in *steps* of about 1 ms, between which the gateway serves other clients. A write
-that can never fit is refused. The others wait until they fit beside the deletes in progress, so one
+that can never fit is refused. The others wait until they fit beside the writes in progress, so one
 that needs all the memory runs alone.
 
-A *scan* is a delete, or a Range that returns keys. Each step has three phases:
+A *scan* is an operation that deletes or returns keys. Each step has three phases:
 
     list_scans    lists the scans of the current Txn, always in the same order
     count_scans   counts their keys; only this phase pauses, and saves its position
     sum_scans     adds up what is counted so far, to compare it with the limit
 
-For example, a step pauses in the third of five scans. Its DeleteEstimate then has three sizes in
+For example, a step pauses in the third of five scans. Its WriteEstimate then has three sizes in
 `scans`, and the next step adds to the last of them from `next_key` on. A batch is counted one Txn
 after the other, and resumes at `batch_at`.
 
 Invariants:
 1. What has not been counted never counts as zero. The write waits for it, or is refused.
 2. Each step makes progress. It decodes the current Txn again, but visits no key again.
-3. Counting stops after the step in which the write turns out not to fit.
+3. Counting stops after the step in which the write turns out not to fit. Without a memory limit,
+   that is when its response exceeds RESPONSE_BYTES_MAX.
 4. The estimate does not depend on where the steps end.
 """
 
@@ -36,18 +36,22 @@ from libc.stdint cimport UINT32_MAX, UINT64_MAX, int64_t, uint8_t
 from libc.string cimport memset
 from libcpp.vector cimport vector
 
+from kvnode._core.admission.memory_accounts cimport WriteSize
 from kvnode._core.bytes.buf cimport kv_arena_reset
 from kvnode._core.codec.kv_messages cimport (
     OP_DELETE_RANGE,
+    OP_PUT,
     OP_RANGE,
     OP_TXN,
     BatchIter,
     DeleteReq,
     Op,
+    PutReq,
     RangeReq,
     TxnReq,
     batch_iter,
     decode_delete_range,
+    decode_put,
     decode_txn,
     next_in_batch,
 )
@@ -69,6 +73,7 @@ from kvnode._core.shared.codes cimport (
     ITEM_READ,
     KIND_LEASE_PURGE,
     KIND_LEASE_REVOKE,
+    KIND_PUT,
     KIND_TXN,
     KIND_TXN_BATCH,
 )
@@ -94,6 +99,10 @@ from kvnode._core.storage.store cimport (
     scan_range,
 )
 
+from kvnode.base.limits import RESPONSE_BYTES_MAX
+
+cdef uint64_t response_bytes_max = RESPONSE_BYTES_MAX
+
 # Deleting a key of 13, 40 or 250 bytes took 220, 390 or 1,700 bytes.
 cdef enum:
     BYTES_PER_KEY = 260  # besides the copies
@@ -108,15 +117,15 @@ cdef enum:
 # One step of an estimate. Each add_* adds to *size, and returns STATUS_OK, STATUS_PAUSED,
 # STATUS_TOO_LARGE above bytes_max, or the failure of a read.
 cdef struct Estimator:
-    DeleteEstimate *estimate
+    WriteEstimate *estimate
     StoreTxn txn
     void *watched  # an InterestIndex
     kv_arena *arena
-    uint64_t bytes_max
+    uint64_t bytes_max  # of memory; 0 for no limit
     bint has_response  # a batch reports no results of its items, so prev_kv takes no memory
     uint64_t until  # the work_clock() at which a scan pauses
 
-# The keys of a delete or a Range.
+# The keys of an operation.
 cdef struct Scan:
     kv_slice key
     kv_slice range_end
@@ -157,29 +166,33 @@ cdef uint64_t measure_removal(
 
 
 cdef Status measure_key(
-    const Estimator *estimator, const IndexIter *index_iter, const Scan *scan, uint64_t *size
+    const Estimator *estimator, const IndexIter *index_iter, const Scan *scan, WriteSize *size
 ) except STATUS_RAISED:
     """Adds the iterator's key, which is live, to *size."""
-    cdef uint64_t kv_copies = RESPONSE_COPIES if scan.returns_values else 0
+    cdef uint64_t event_copies = 0, response_bytes = 0
     cdef Record record
     cdef Status rc
     if scan.deletes:
-        kv_copies += measure_removal(estimator, index_iter, size)
-    elif not scan.returns_values:
-        size[0] += RESPONSE_COPIES * (BYTES_PER_BARE_KEY + index_iter.key.n)
+        event_copies = measure_removal(estimator, index_iter, &size.memory)
     cdef uint64_t kv_bytes = entry_kv_bytes(index_iter.key.n, &index_iter.entry)
-    if kv_copies and kv_bytes == 0:  # the size of a large value does not fit into the index
+    # The size of a large value does not fit into the index.
+    if kv_bytes == 0 and (event_copies or scan.returns_values):
         rc = read_head(index_iter.txn, index_iter.entry.mod_main, index_iter.entry.mod_sub, &record)
         if rc != STATUS_OK:
             return required(rc)  # the index names this record, so a missing one is corruption
         kv_bytes = record.kv_bytes
-    size[0] += kv_copies * kv_bytes
+    if scan.returns_values:
+        response_bytes = kv_bytes
+    elif not scan.deletes:
+        response_bytes = BYTES_PER_BARE_KEY + index_iter.key.n
+    size.response += response_bytes
+    size.memory += event_copies * kv_bytes + RESPONSE_COPIES * response_bytes
     return STATUS_OK
 
 
-cdef Status add_keys(Estimator *estimator, const Scan *scan, uint64_t *size) except STATUS_RAISED:
+cdef Status add_keys(Estimator *estimator, const Scan *scan, WriteSize *size) except STATUS_RAISED:
     """Adds the scan's keys from `next_key` on. It leaves `next_key` empty at their end."""
-    cdef DeleteEstimate *estimate = estimator.estimate
+    cdef WriteEstimate *estimate = estimator.estimate
     cdef kv_slice start = kv_slice(estimate.next_key.data(), estimate.next_key.size())
     cdef IndexIter index_iter
     iter_init(&index_iter, estimator.txn, start, scan.range_end)
@@ -204,7 +217,7 @@ cdef Status add_keys(Estimator *estimator, const Scan *scan, uint64_t *size) exc
 
 cdef Status count_scans(Estimator *estimator, vector[Scan] &scans) except STATUS_RAISED:
     """Counts each scan into its item of `estimate.scans`. It resumes where the last step ended."""
-    cdef DeleteEstimate *estimate = estimator.estimate
+    cdef WriteEstimate *estimate = estimator.estimate
     cdef size_t started
     cdef kv_slice key
     cdef Status rc = STATUS_OK
@@ -215,7 +228,7 @@ cdef Status count_scans(Estimator *estimator, vector[Scan] &scans) except STATUS
             rc = add_keys(estimator, &scans[started - 1], &estimate.scans[started - 1])
         elif started < scans.size():
             key = scans[started].key
-            estimate.scans.push_back(0)
+            estimate.scans.push_back(WriteSize(memory=0, response=0))
             estimate.keys_left = scans[started].keys_max
             estimate.next_key.assign(key.p, key.p + key.n)
         else:
@@ -226,7 +239,15 @@ cdef Status count_scans(Estimator *estimator, vector[Scan] &scans) except STATUS
 cdef bint is_scan(const Estimator *estimator, const Op *op) noexcept:
     if op.kind == OP_RANGE:
         return estimator.has_response and not op.body.range_req.count_only
-    return op.kind == OP_DELETE_RANGE
+    if op.kind == OP_PUT:
+        return estimator.has_response and op.body.put_req.prev_kv
+    return op.kind == OP_DELETE_RANGE and (estimator.bytes_max or op.body.delete_req.prev_kv)
+
+
+cdef Scan scan_of_put(const PutReq *put) noexcept:
+    return Scan(
+        key=put.key, range_end=kv_slice(NULL, 0), deletes=False, returns_values=True, keys_max=1
+    )
 
 
 cdef Scan scan_of_delete(const Estimator *estimator, const DeleteReq *delete) noexcept:
@@ -262,66 +283,76 @@ cdef void list_scans(const Estimator *estimator, const TxnReq *txn, vector[Scan]
         op = op_at(txn, i)
         if op.kind == OP_TXN:
             list_scans(estimator, op.body.txn_req, scans)
+        elif not is_scan(estimator, op):
+            continue
         elif op.kind == OP_DELETE_RANGE:
             scans.push_back(scan_of_delete(estimator, op.body.delete_req))
-        elif is_scan(estimator, op):
+        elif op.kind == OP_PUT:
+            scans.push_back(scan_of_put(op.body.put_req))
+        else:
             scans.push_back(scan_of_range(op.body.range_req))
 
 
-cdef uint64_t sum_scans(const Estimator *estimator, const TxnReq *txn, size_t *position) noexcept:
-    """Returns the bytes that are counted so far for the larger branch.
+cdef inline WriteSize sum_of(WriteSize a, WriteSize b) noexcept:
+    return WriteSize(memory=a.memory + b.memory, response=a.response + b.response)
+
+
+cdef WriteSize sum_scans(const Estimator *estimator, const TxnReq *txn, size_t *position) noexcept:
+    """Returns what is counted so far for the larger branch.
 
     *position is the index of the Txn's first scan in the list, and advances past its scans.
     """
-    cdef uint64_t size, success = 0, failure = 0
+    cdef WriteSize size, success = WriteSize(memory=0, response=0), failure = success
     cdef const Op *op
     cdef size_t i
     for i in range(txn.success_n + txn.failure_n):
         op = op_at(txn, i)
-        size = 0
         if op.kind == OP_TXN:
             size = sum_scans(estimator, op.body.txn_req, position)
         elif is_scan(estimator, op) and position[0] < estimator.estimate.scans.size():
             # Only the scans that count_scans has started have an item in `estimate.scans`.
             size = estimator.estimate.scans[position[0]]
             position[0] += 1
-        if i < txn.success_n:
-            success += size
         else:
-            failure += size
-    return max(success, failure)
+            continue
+        if i < txn.success_n:
+            success = sum_of(success, size)
+        else:
+            failure = sum_of(failure, size)
+    return WriteSize(
+        memory=max(success.memory, failure.memory),
+        response=max(success.response, failure.response),
+    )
 
 
-cdef Status add_txn(Estimator *estimator, const TxnReq *txn, uint64_t *size) except STATUS_RAISED:
-    """Changes *size only if it has counted both branches."""
+cdef Status add_txn(Estimator *estimator, const TxnReq *txn, WriteSize *size) except STATUS_RAISED:
+    """Changes *size only if it has finished counting."""
     cdef vector[Scan] scans
     cdef size_t position = 0
     list_scans(estimator, txn, scans)
     cdef Status rc = count_scans(estimator, scans)
-    cdef uint64_t total = size[0] + sum_scans(estimator, txn, &position)
-    if total > estimator.bytes_max:
+    cdef WriteSize total = sum_of(size[0], sum_scans(estimator, txn, &position))
+    if 0 < estimator.bytes_max < total.memory:
         return STATUS_TOO_LARGE
+    if rc == STATUS_PAUSED and estimator.bytes_max == 0 and total.response > response_bytes_max:
+        rc = STATUS_OK  # the write will run alone, so counting more would change nothing
     if rc == STATUS_OK:
+        total.response = min(total.response, response_bytes_max)
         size[0] = total
     return rc
 
 
-cdef Status add_delete(
-    Estimator *estimator, DeleteReq *delete, uint64_t *size
-) except STATUS_RAISED:
-    """Counts a DeleteRange as a Txn with that one operation."""
-    cdef Op op
+cdef Status add_op(Estimator *estimator, Op *op, WriteSize *size) except STATUS_RAISED:
+    """Counts a Put or a DeleteRange as a Txn with that one operation."""
     cdef TxnReq txn
-    op.kind = OP_DELETE_RANGE
-    op.body.delete_req = delete
     memset(&txn, 0, sizeof(txn))
-    txn.success = &op
+    txn.success = op
     txn.success_n = 1
     return add_txn(estimator, &txn, size)
 
 
 cdef Status add_encoded_txn(
-    Estimator *estimator, kv_slice body, uint64_t *size
+    Estimator *estimator, kv_slice body, WriteSize *size
 ) except STATUS_RAISED:
     cdef TxnReq txn
     kv_arena_reset(estimator.arena)
@@ -333,8 +364,8 @@ cdef Status add_encoded_txn(
     return add_txn(estimator, &txn, size)
 
 
-cdef Status add_batch(Estimator *estimator, kv_slice body, uint64_t *size) except STATUS_RAISED:
-    cdef DeleteEstimate *estimate = estimator.estimate
+cdef Status add_batch(Estimator *estimator, kv_slice body, WriteSize *size) except STATUS_RAISED:
+    cdef WriteEstimate *estimate = estimator.estimate
     cdef uint64_t until = work_clock() + STEP_WORK
     cdef Status rc
     cdef kv_slice item
@@ -369,25 +400,34 @@ cdef uint64_t bytes_for_lease(Estimator *estimator, int64_t lease) noexcept:
 
 
 cdef Status add_request(
-    Estimator *estimator, int kind, kv_slice body, uint64_t *size
+    Estimator *estimator, int kind, kv_slice body, WriteSize *size
 ) except STATUS_RAISED:
     cdef DeleteReq delete
+    cdef PutReq put
     cdef LeaseReq lease
+    cdef Op op
     if kind == KIND_TXN:
         return add_encoded_txn(estimator, body, size)
     if kind == KIND_TXN_BATCH:
         return add_batch(estimator, body, size)
     if kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE):  # a purge is a revoke that checks the owner
         decode_lease(body.p, body.n, &lease)
-        size[0] = bytes_for_lease(estimator, lease.id)
+        size.memory = bytes_for_lease(estimator, lease.id)
         return STATUS_OK  # a revoke is never too large, because its lease would expire anyway
-    decode_delete_range(body.p, body.n, &delete)
+    if kind == KIND_PUT:
+        decode_put(body.p, body.n, &put)
+        op.kind = OP_PUT
+        op.body.put_req = &put
+    else:
+        decode_delete_range(body.p, body.n, &delete)
+        op.kind = OP_DELETE_RANGE
+        op.body.delete_req = &delete
     start_message(estimator, body)
-    return add_delete(estimator, &delete, size)
+    return add_op(estimator, &op, size)
 
 
 cdef Status estimate_step(
-    DeleteEstimate *estimate,
+    WriteEstimate *estimate,
     RangeReader reader,
     InterestIndex watched,
     int kind,
@@ -398,8 +438,9 @@ cdef Status estimate_step(
 ) except STATUS_RAISED:
     """Continues the estimate of a valid write for one step, and resets the arena.
 
-    Returns STATUS_PAUSED or STATUS_OK. After STATUS_OK, estimate.bytes is complete unless *code
-    refuses the write. Each call may use a newer snapshot.
+    Returns STATUS_PAUSED or STATUS_OK. After STATUS_OK, estimate.size is complete unless *code
+    refuses the write. `bytes_max` is the memory that it may take, or 0 for no limit.
+    Each call may use a newer snapshot.
     """
     cdef Estimator estimator = Estimator(
         estimate=estimate,
@@ -410,7 +451,7 @@ cdef Status estimate_step(
         has_response=kind != KIND_TXN_BATCH,
         until=0,
     )
-    cdef Status rc = add_request(&estimator, kind, body, &estimate.bytes)
+    cdef Status rc = add_request(&estimator, kind, body, &estimate.size)
     code[0] = CODE_OK
     if rc in (STATUS_OK, STATUS_PAUSED):
         return rc

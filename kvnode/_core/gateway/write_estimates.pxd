@@ -1,20 +1,20 @@
 # distutils: language = c++
-"""Estimates the memory that a request's deletes would take. See delete_memory.pyx."""
+"""Estimates the memory for a write's deletes and its response. See write_estimates.pyx."""
 
 from libc.stdint cimport uint64_t
 
-from kvnode._core.admission.memory_accounts cimport DeleteEstimate
+from kvnode._core.admission.memory_accounts cimport WriteEstimate
 from kvnode._core.bytes.buf cimport kv_arena, kv_slice
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.shared.codes cimport Code
 from kvnode._core.storage.store cimport STATUS_RAISED, Status
 from kvnode._core.watch.watch_index cimport InterestIndex
 
-cdef inline bint estimate_has_started(DeleteEstimate *estimate) noexcept nogil:
+cdef inline bint estimate_has_started(WriteEstimate *estimate) noexcept nogil:
     return estimate.batch_at != 0 or not estimate.scans.empty()
 
 cdef Status estimate_step(
-    DeleteEstimate *estimate,
+    WriteEstimate *estimate,
     RangeReader reader,
     InterestIndex watched,
     int kind,

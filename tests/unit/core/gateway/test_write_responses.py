@@ -1,0 +1,83 @@
+"""A write with a large response waits for memory before it is proposed. Small ones pass it."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode.base.limits import KIB, MIB
+from kvnode.config.memory_plan import GatewayBudget
+from tests.oracle.requests import Delete, Put, Range, Txn
+from tests.support.clients.h2_client import Pair, message
+from tests.unit.core.gateway.one_member import OneMember
+
+BUDGET = GatewayBudget(total=16 * MIB, client=16 * MIB)
+POOL_BYTES = BUDGET.pools(0)["responses"]
+VALUE = bytes(250 * KIB)
+KEYS = [b"v%d" % n for n in range(4)]
+MARK = Put(b"mark", b"1")
+SWAP = Txn(success=(MARK,), failure=(Range(b"mark"),))
+LARGE = {
+    "a range": (Txn(success=(MARK, Range(b"v", b"w"))), 4),
+    "single keys": (Txn(success=(MARK, *map(Range, KEYS))), 4),
+    "a nested range": (Txn(success=(MARK, Txn(failure=(Range(b"v", b"w"),)))), 4),
+    "one key": (Txn(success=(MARK, Range(b"v0"))), 1),
+    "prev_kv of a put": (Put(b"v0", prev_kv=True), 1),
+    "prev_kv of a delete": (Delete(b"v", b"w", prev_kv=True), 4),
+}
+
+
+@pytest.fixture
+def member() -> OneMember:
+    made = OneMember(accounts=MemoryAccounts(BUDGET))
+    for key in KEYS:
+        assert made.call("KV/Put", Put(key, VALUE).encode()).status == 0
+    return made
+
+
+def start(member: OneMember, write):
+    method = "DeleteRange" if isinstance(write, Delete) else type(write).__name__
+    return member.start(f"KV/{method}", write.encode())
+
+
+def count_proposed(member: OneMember) -> int:
+    """Proposes and executes all writes that may start now, and returns their number."""
+    while member.scheduler.release_waiting():
+        pass
+    before = member.machine.revision
+    member.write()
+    member.sinks.flush()
+    return member.machine.revision - before
+
+
+@pytest.mark.parametrize("name", LARGE)
+def test_the_open_writes_return_at_most_one_pool(member: OneMember, name: str) -> None:
+    write, values = LARGE[name]
+    calls = [start(member, write) for _ in range(40)]
+    count_proposed(member)
+    answered = sum(call.status is not None for call in calls)
+    assert POOL_BYTES // 2 < answered * values * len(VALUE) <= POOL_BYTES
+    member.run()
+    assert {call.status for call in calls} == {0}
+
+
+def test_small_responses_of_new_clients_pass_large_ones(member: OneMember) -> None:
+    large = [start(member, LARGE["a range"][0]) for _ in range(40)]
+    swaps = [start(member, SWAP) for _ in range(500)]
+    count_proposed(member)
+    assert {call.status for call in swaps} == {0} and large[-1].status is None
+
+
+def test_a_write_waits_while_clients_leave_their_responses_unread(member: OneMember) -> None:
+    write, _ = LARGE["a range"]
+    clients = [Pair(member.http2) for _ in range(40)]
+    for client in clients:
+        client.send(client.open("/etcdserverpb.KV/Txn"), message(write.encode()), end=True)
+        client.run()
+    accounts = member.sinks.accounts
+    for _ in range(1000):
+        accounts.tick()
+        member.turn()
+    assert POOL_BYTES < accounts.out_bytes <= BUDGET.pools(0)["full"]
+    assert member.machine.revision < len(KEYS) + len(clients)
+    assert member.call("KV/Txn", SWAP.encode()).status == 0
