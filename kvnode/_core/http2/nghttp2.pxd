@@ -152,6 +152,9 @@ cdef extern from "<nghttp2/nghttp2.h>":
     int nghttp2_submit_response(
         nghttp2_session *, int32_t, const nghttp2_nv *, size_t, const nghttp2_data_provider *
     )
+    int32_t nghttp2_submit_headers(
+        nghttp2_session *, uint8_t, int32_t, const void *, const nghttp2_nv *, size_t, void *
+    )
     int nghttp2_submit_trailer(nghttp2_session *, int32_t, const nghttp2_nv *, size_t)
     int nghttp2_submit_rst_stream(nghttp2_session *, uint8_t, int32_t, uint32_t)
     int nghttp2_submit_ping(nghttp2_session *, uint8_t, const uint8_t *)

@@ -27,11 +27,6 @@ from kvnode._core.http2.stream_state cimport (
     has_finished,
 )
 
-cdef extern from "<nghttp2/nghttp2.h>":
-    int32_t nghttp2_submit_headers(
-        nghttp2_session *, uint8_t, int32_t, const void *, const nghttp2_nv *, size_t, void *
-    )
-
 cdef const char **STATUS_TEXT = [
     b"0",
     b"1",
