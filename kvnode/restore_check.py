@@ -149,7 +149,7 @@ def _choose_with_users(
     """
     first_epoch = auth_epoch(client)
     deadline = time.monotonic() + SNAPSHOT_WAIT_SECONDS
-    point = choose(archive, name)
+    point = choose(archive, name, keys_only=True)  # A restore refuses until that snapshot is there.
     while point.snapshot.auth_epoch < first_epoch and point.snapshot.name != name:
         if time.monotonic() > deadline:
             raise NotArchivedError(
@@ -157,7 +157,7 @@ def _choose_with_users(
                 "present users; check that the archiver runs"
             )
         time.sleep(5 * capture.TICK_SECONDS)  # each round lists the whole archive
-        point = choose(archive, name)
+        point = choose(archive, name, keys_only=True)
     try:
         users = set(users_of_cluster(client))
     except RequestError as error:
@@ -165,8 +165,9 @@ def _choose_with_users(
             raise
         return point, None  # it was deleted just after it was listed
     # An epoch never falls. So a snapshot with a higher one comes from a copy, and will differ.
-    has_changed_since = auth_epoch(client) > point.snapshot.auth_epoch
-    return point, None if has_changed_since else users
+    if auth_epoch(client) > point.snapshot.auth_epoch:
+        return point, None
+    return choose(archive, name), users
 
 
 def _compare_users(store: LmdbStore, live: set[str]) -> None:

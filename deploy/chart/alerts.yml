@@ -248,6 +248,14 @@ groups:
             The backup archive of {{ $labels.job }} lacks the last {{ $value | humanizeDuration }}.
           runbook_url: docs/guides/troubleshooting.md#continuous-backup-lags
 
+      - alert: KvnodeArchiveSnapshotsFail
+        expr: min without (instance, pod) (kvnode_archive_snapshot_failures) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archiver of {{ $labels.job }} can't take snapshots."
+          runbook_url: docs/guides/troubleshooting.md#the-archivers-snapshots-fail
+
       - alert: KvnodeArchiveLostFiles
         expr: increase(kvnode_archive_losses_total[1h]) > 0
         labels: {severity: warning}

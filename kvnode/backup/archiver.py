@@ -47,9 +47,9 @@ from kvnode.backup import capture, snapshot_backup
 from kvnode.backup.capture import ChangeCapture, RevisionProbe, WatchClient
 from kvnode.backup.clocks import ClockReadings, now_ms, storage_ms
 from kvnode.backup.files.archive import Archive, Backup, PlainTextError
-from kvnode.backup.files.changes import ChangeFile, list_files, list_runs, list_timelines
+from kvnode.backup.files.changes import list_files, list_runs, list_timelines
 from kvnode.backup.files.merged_files import HOUR_MS, merge, remove_merged
-from kvnode.backup.files.records import OutdatedUsers, Retirement, SyncPoint, write_record
+from kvnode.backup.files.records import Retirement, SyncPoint, write_record
 from kvnode.backup.fingerprints import Fingerprints, HistoryMatch, NoEvidenceError, compare_history
 from kvnode.backup.registration import foreign_backups, register
 from kvnode.backup.restore.lineages import Lineages
@@ -67,7 +67,7 @@ from kvnode.net.listening_sockets import listen_all
 
 SNAPSHOT_SECONDS = 86_400.0
 CHECK_SECONDS = 5.0
-"""How often the archiver checks the users."""
+"""How often the archiver checks whether a snapshot is due."""
 LISTING_EVERY = 10
 """Every Nth check lists the manifests and the records."""
 FULL_CHECK_EVERY = 60
@@ -95,6 +95,8 @@ class _LineageSummary(NamedTuple):
     """The backups that its cluster remembers."""
     later_timelines: Sequence[str] = ()
     retirements: Sequence[Retirement] = ()
+    outdated_snapshots: Sequence[Backup] = ()
+    """The snapshots of `timeline` whose users are recorded as outdated."""
 
 
 def _summarize(archive: Archive, timeline_name: str) -> _LineageSummary:
@@ -105,6 +107,8 @@ def _summarize(archive: Archive, timeline_name: str) -> _LineageSummary:
         if timeline_name in names:
             later = names[names.index(timeline_name) + 1 :]
             ends = lineages.ends_of(lineage)
+            outdated = {record.name for record in lineages.records.outdated_users}
+            snapshots = snapshots_of(timeline_name, lineage.backups)
             return _LineageSummary(
                 timeline_name,
                 unretired,
@@ -113,6 +117,7 @@ def _summarize(archive: Archive, timeline_name: str) -> _LineageSummary:
                 lineages.registered_in(lineage),
                 later,
                 lineage.retirements,
+                [snapshot for snapshot in snapshots if snapshot.name in outdated],
             )
     return _LineageSummary(timeline_name, unretired)
 
@@ -153,7 +158,7 @@ class Archiver:
         self._advanced = asyncio.Event()  # set whenever `_stored_probe` changes
         self._snapshot: Backup | None = None  # the newest one, if the changes continue it
         self._has_taken_snapshot = False
-        self._resumed_after: ChangeFile | None = None  # set until the users have been checked
+        self._snapshot_failures = 0  # in a row
         self._summary = _LineageSummary()
         self._summarized_names: set[str] = set()  # the manifests and records that `_summary` saw
         self._compared_revision = 0  # the files before it have been handed to the capture
@@ -236,8 +241,6 @@ class Archiver:
         choice = await self._chooser.choose(client.store_identity, compare, find_foreign)
         tail = choice.tail
         self._archive.refuse_plain_text_after(tail.name)
-        if tail.is_stored:
-            self._resumed_after = self._resumed_after or tail
         # The lag starts at 0 in a new process. If the archive ends an hour ago, an archiver that
         # keeps crashing would look healthy. So count from the archive's last file.
         if tail.is_stored and not self._timeline:
@@ -286,7 +289,6 @@ class Archiver:
 
     async def _keep_snapshots(self) -> None:
         backoff = Backoff(capture.TICK_SECONDS, RETRY_SECONDS_MAX)
-        failures = 0
         await self._wait_until(lambda: self._timeline)
         for attempt in count():
             try:
@@ -297,15 +299,15 @@ class Archiver:
                         if checks % LISTING_EVERY == 0:
                             await self._compare_backups(client)
                         await self._maybe_take_snapshot(client)
-                        failures = 0
+                        self._snapshot_failures = 0
                         # Each change of users needs a snapshot. Pausing for as long as this one
                         # took leaves the cluster half of the time, even if users keep changing.
                         took = time.monotonic() - started
                         pause = min(max(CHECK_SECONDS, took), self._every)
                         await self._sleep_within_timeline(pause)
             except (KvnodeError, OSError) as error:
-                failures += 1
-                pause = backoff.pause(failures, random_fraction())
+                self._snapshot_failures += 1
+                pause = backoff.pause(self._snapshot_failures, random_fraction())
                 self._log(f"the next try at a snapshot is in {pause:.1f}s: {error}")
                 await self._sleep_within_timeline(pause)
 
@@ -330,6 +332,7 @@ class Archiver:
         self._tails_missed = current.tails_missed
         names = set((await in_thread(self._archive.storage.listing)).files)
         if names != self._summarized_names or self._summary.timeline != self._timeline:
+            current.user_changes.on_archive_changed()
             await self._update_summary()
             self._summarized_names = names
             is_full = True
@@ -375,17 +378,19 @@ class Archiver:
     async def _check_for_losses(self, names: set[str]) -> None:
         """Notices if files that the newest state needs are gone. `names` has the manifests."""
         known = self._snapshot
-        if known and known.timeline == self._timeline:
-            if known.manifest_path in names and await self._is_continued(known):
-                return
-            await self._find_snapshot()  # Another archiver may have replaced and pruned it.
-            # Pruning always leaves a newer snapshot. If none or only an older one is left,
-            # something else has removed files.
-            is_lost = self._snapshot is None or self._snapshot.number < known.number
+        is_current = known and known.timeline == self._timeline and known.manifest_path in names
+        if known and is_current and await self._is_continued(known):
+            return
+        await self._find_snapshot()
+        if known is None:
+            return
+        # Another archiver may have replaced and pruned it. But pruning always leaves a newer
+        # snapshot. If none or only an older one is left, something else has removed files.
+        if known.timeline == self._timeline:
+            left = [self._snapshot] if self._snapshot else []
         else:
-            is_lost = known is not None and known.manifest_path not in names
-            await self._find_snapshot()
-        if is_lost:
+            left = snapshots_of(known.timeline, await in_thread(self._archive.backups))
+        if all(snapshot.number < known.number for snapshot in left):
             self.losses += 1
             self._safe_at = -math.inf
             self._log(
@@ -408,7 +413,6 @@ class Archiver:
         return await in_thread(partial(self._archive.has_parts, snapshot))
 
     async def _maybe_take_snapshot(self, client: Client) -> None:
-        resumed_after = self._resumed_after
         epoch = await in_thread(partial(snapshot_backup.auth_epoch, client))
         if self._snapshot and self._is_due(epoch):
             await self._find_snapshot()  # Another archiver may have taken it.
@@ -420,25 +424,15 @@ class Archiver:
             with suppress(KvnodeError):
                 await in_thread(partial(snapshot_backup.report, client, snapshot))
             await self._check(checks=0)
-        if resumed_after:
-            self._resumed_after = None
-
-    async def _record_unseen_change_of_users(self, epoch: int) -> None:
-        """Keeps restores from taking the snapshot's users for the changes that were caught up."""
-        snapshot, tail = self._snapshot, self._resumed_after
-        if (
-            snapshot
-            and tail
-            and snapshot.timeline == tail.timeline
-            and snapshot.auth_epoch != epoch
-        ):
-            record = OutdatedUsers(snapshot.name, tail.last, tail.end_ms)
-            await in_thread(partial(write_record, self._archive.storage, record))
 
     def _is_due(self, epoch: int) -> bool:
         """Whether a snapshot is needed now. `epoch` changes with the cluster's users and roles."""
         # A watch shows no changes of users or roles, so only a snapshot can record them.
         if self._snapshot is None or self._snapshot.auth_epoch != epoch:
+            return True
+        # A copy of the cluster with other users may have shared the timeline for a while. If that
+        # has left the newest snapshot outdated, restores refuse until there is another.
+        if any(self._snapshot.number <= old.number for old in self._summary.outdated_snapshots):
             return True
         probe = self._stored_probe
         # etcd does not record the time of a change. So a copy of etcd can have the same last
@@ -483,7 +477,6 @@ class Archiver:
                 time_ms=probe.time_ms,
                 latest_ms=clocks.later_ms,
             )
-            await self._record_unseen_change_of_users(epoch)  # `epoch` is from this very cluster
             await in_thread(partial(register, client, self._archive, snapshot.name))
             await in_thread(partial(write_record, self._archive.storage, sync_point))
             return await in_thread(partial(self._archive.add, file, snapshot))
@@ -569,6 +562,11 @@ class Archiver:
             "kvnode_archive_lineages",
             "Lineages that are not retired. With more than one, a restore asks for a name.",
             len(self._summary.unretired),
+        )
+        yield GaugeMetricFamily(
+            "kvnode_archive_snapshot_failures",
+            "Consecutive failures to check or to take a snapshot.",
+            self._snapshot_failures,
         )
         yield CounterMetricFamily(
             "kvnode_archive_losses_total",

@@ -13,10 +13,10 @@ compare that revision. This also avoids a start at the compacted revision, whose
 versions of etcd leave out.
 
 A watch can't tell an idle cluster from a member that is cut off. So every tick makes a *probe*, a
-linearizable read of the revision. The probe is *reached* once the watch has responded after it, and
-has delivered that revision. If nothing has changed, a *heartbeat file* records the probe's time:
-"at 12:05, revision 80 was still the newest". Without it, a restore to 12:04 could not tell an idle
-cluster from a stopped archiver.
+linearizable read of the revision and the auth epoch. The probe is *reached* once the watch has
+responded after it, and has delivered that revision. If nothing has changed, a *heartbeat file*
+records the probe's time: "at 12:05, revision 80 was still the newest". Without it, a restore to
+12:04 could not tell an idle cluster from a stopped archiver.
 
 Another archiver may write to the timeline too, and its cluster may be a copy of this one. So each
 write begins with a listing, and with a comparison of the files that have appeared.
@@ -28,6 +28,7 @@ Invariants:
      a revision whose events have not arrived.
   3. Reading stops while FILE_BYTES wait for the storage. Only a larger revision exceeds that.
   4. What has been received is stored, also after the watch has failed.
+  5. A change of users that a reached probe shows is recorded before the next file is stored.
 """
 
 from __future__ import annotations
@@ -51,6 +52,8 @@ from kvnode.backup.files.records import Outage, SyncPoint, write_record
 from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError, sync_points_in
 from kvnode.backup.restore.lineages import store_id_of
 from kvnode.backup.timeline_choice import Choice, TimelineChooser
+from kvnode.backup.user_changes import UserChangeRecorder
+from kvnode.base.auth_epoch import epoch_of
 from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Kind
 from kvnode.base.errors import (
@@ -96,6 +99,8 @@ class RevisionProbe(NamedTuple):
     """That moment by the archiver's clock, since 1970."""
     node_ms: int
     """The time by the member's clock. It is 0 on etcd, which does not tell its time."""
+    auth_epoch: int = 0
+    """It grows with each change of users or roles, and is read just after the revision."""
 
     @property
     def time_ms(self) -> int:
@@ -109,9 +114,14 @@ class WatchClient(AsyncClient):
     async def probe(self) -> RevisionProbe:
         started = time.monotonic(), now_ms()
         identity = await self.store_identity()
-        store = store_id_of(identity)
+        auth = await self.auth_status()
         return RevisionProbe(
-            identity.cluster_id, store, identity.revision, *started, identity.now_ms
+            identity.cluster_id,
+            store_id_of(identity),
+            identity.revision,
+            *started,
+            identity.now_ms,
+            epoch_of(auth.auth_revision, auth.enabled),
         )
 
     async def watch_stream(self) -> Stream:
@@ -147,6 +157,7 @@ class ChangeCapture:
         self.tail = tail
         self.tails_missed = 0  # how often a listing lacked the last file
         self.events = ChangeBuffer(tail.last, keep_first=not tail.is_stored)
+        self.user_changes = UserChangeRecorder(archive, tail)
         self.continues = False  # the cluster has the tail's last revision, so writing may begin
         self._archived_revision = tail.last  # this archiver or another has stored it
         self._listed: list[SyncPoint] = []  # revisions of the lineage that are still to be compared
@@ -386,6 +397,7 @@ class ChangeCapture:
             reached = self._reached
             if not self.continues:
                 continue
+            await self._retry(partial(self._observe_users, reached or self._start))
             if self.events.size or not self.tail.is_stored:
                 await self._store_events()
             elif reached and (is_last or reached.monotonic > self._empty_file_at):
@@ -395,6 +407,9 @@ class ChangeCapture:
                 await self._retry(self._compare_end)
             if reached:
                 self._on_stored(self.tail.timeline, reached)
+
+    async def _observe_users(self, probe: RevisionProbe) -> None:
+        await self.user_changes.observe(probe.auth_epoch, probe.revision, probe.time_ms)
 
     async def _store_empty_file(self, probe: RevisionProbe) -> None:
         """Records that the tail's last revision was still the newest at the probe's time.

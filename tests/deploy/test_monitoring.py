@@ -95,6 +95,12 @@ def test_each_alert_links_to_its_section() -> None:
             "70m",
         ),
         (
+            "KvnodeArchiveSnapshotsFail",
+            {"kvnode_archive_snapshot_failures": "0x30 1x10 0x20 1+1x30 0x60"},
+            ["40m", "70m", "100m"],
+            "85m",
+        ),
+        (
             "KvnodeRestoreWouldAsk",
             {"kvnode_archive_lineages": "1x60 2x20 1x60"},
             ["50m", "100m"],

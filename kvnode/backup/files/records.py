@@ -9,7 +9,7 @@ A *record* is a file without contents, beside the manifests. So one listing show
     LINEAGE.retired.REVISION.NUMBER      it was retired at this revision and this backup's number
     BACKUP.tie.REVISION.FINGERPRINT      the snapshot's cluster had this revision
     BACKUP.registered                    the snapshot's cluster remembers this name (registration)
-    BACKUP.outdated.REVISION.TIME        users changed after this point, and no archiver saw when
+    BACKUP.outdated.REVISION.TIME        the snapshot's users changed at some time after this point
     TIMELINE.outage.START.END            etcd changed between these times, and no archiver saw when
 
 Invariant: a record is written before the files that it describes, and listed after them. So a
@@ -111,7 +111,7 @@ class Registration(NamedTuple):
 class OutdatedUsers(NamedTuple):
     """The users of the snapshot `name` are known only up to a revision and a time (ms since 1970).
 
-    The archiver stopped there, and found other users or roles when it came back.
+    An archiver found other users or roles when it next looked. See backup/user_changes.
     """
 
     name: str

@@ -139,11 +139,12 @@ def choose(
     else:
         point = _newest(only_lineage(candidates))
     lineage = next(lineage for lineage in candidates if point.snapshot in lineage.backups)
-    if time_ms is None and not revision:
+    wants_newest = time_ms is None and not revision
+    if wants_newest:
         _refuse_if_not_newest(point, lineage, lineages)
     if name not in backups and not keys_only:
         if point.window:
-            _refuse_if_users_are_outdated(point, time_ms, lineages)
+            _refuse_if_users_are_outdated(point, time_ms, wants_newest, lineages)
             _refuse_if_users_are_unknown(point, point.window, time_ms, lineages)
         else:
             _refuse_if_later_backup_is_unreadable(point, lineage, lineages)
@@ -157,16 +158,19 @@ def choose(
 
 
 def _refuse_if_users_are_outdated(
-    point: RestorePoint, time_ms: int | None, lineages: Lineages
+    point: RestorePoint, time_ms: int | None, wants_newest: bool, lineages: Lineages
 ) -> None:
-    """Refuses if users have changed at an unknown time, which may be before the point."""
+    """Refuses if users have changed since the snapshot, at a time that may be before the point.
+
+    Such a change makes no revision. So it precedes the newest state even if no key has changed.
+    """
     for known in lineages.records.outdated_users:
         is_later = point.revision > known.revision or (time_ms or 0) > known.time_ms
-        if known.name == point.snapshot.name and is_later:
+        if known.name == point.snapshot.name and (is_later or wants_newest):
             advice = _for_older_users(point.snapshot, point.revision)
             raise NotArchivedError(
-                f"users or roles changed after {time_text(known.time_ms)}, while no archiver ran, "
-                f"so they are unknown at this point; {advice}"
+                f"users or roles changed after {time_text(known.time_ms)}, and no snapshot has "
+                f"them as they were at this point; {advice}"
             )
 
 

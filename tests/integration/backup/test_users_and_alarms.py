@@ -43,6 +43,7 @@ def test_the_restore_test_finds_the_user_of_a_copy(
     shutil.copytree(node.data_dir, tmp_path / "copy")
     with node, Client(url, 60) as client, Following(archive, url) as following:
         following.wait(client)
+        following.archiver._is_due = lambda _: False  # It would replace the copy's snapshot.
         with Node(tmp_path / "copy") as copy, Client(copy.endpoint, 60) as untrusted:
             untrusted.user_add("intruder")
             with Following(archive, f"http://{copy.address}"):
@@ -51,6 +52,7 @@ def test_the_restore_test_finds_the_user_of_a_copy(
             client.user_add("ann")
         assert verify(archive, url) == 1
         assert "only the archive has the user 'intruder'" in capfd.readouterr().err
+        del following.archiver._is_due
         client.role_add("any")  # as the error says
         client.role_delete("any")
         assert verify(archive, url) == 0
@@ -93,8 +95,8 @@ def test_the_restore_test_waits_for_the_snapshot_of_a_new_user(
     url = f"http://{node.address}"
     is_due = archiver.Archiver._is_due
 
-    def choose_and_allow_snapshots(*args: object) -> object:
-        point = choose(*args)
+    def choose_and_allow_snapshots(*args: object, **options: bool) -> object:
+        point = choose(*args, **options)
         monkeypatch.setattr(archiver.Archiver, "_is_due", is_due)
         return point
 

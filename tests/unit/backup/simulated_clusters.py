@@ -227,6 +227,9 @@ class WatchConnection:
     async def store_identity(self) -> Any:
         return self.connection.store_identity()
 
+    async def auth_status(self) -> Any:
+        return self.connection.auth_status()
+
     async def time_to_live(self, id: int, timeout: float) -> Any:
         return SimpleNamespace(granted_ttl=60)
 

@@ -149,7 +149,7 @@ def test_a_point_at_which_no_archiver_has_watched_the_users(
         assert choose(archive, first.name, **point).snapshot == first
         assert choose(archive, keys_only=True, **point).snapshot == first
         if changes:
-            with pytest.raises(NotArchivedError, match=f"no archiver ran.* give {first.name} --at"):
+            with pytest.raises(NotArchivedError, match=f"roles changed.* give {first.name} --at"):
                 choose(archive, **point)
         else:
             assert choose(archive, **point).snapshot == first
