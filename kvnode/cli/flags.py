@@ -170,6 +170,17 @@ def size(
     return Flag(names, help, default, metavar="BYTES", parse=parse)
 
 
+def output_path(names: str, help: str, metavar: str, default: str = "") -> Flag:
+    """Returns a flag that names a file to create, or a folder in which to create files."""
+
+    def parse(text: str) -> str:
+        from kvnode.base.files.folders import parse_output_path  # few command lines need it
+
+        return parse_output_path(text)
+
+    return Flag(names, help, default, metavar, parse=parse)
+
+
 def _in_range(value: int, least: int, most: int) -> int:
     if not least <= value <= most:
         bound = f"least {least}" if value < least else f"most {most}"

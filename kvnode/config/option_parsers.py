@@ -12,6 +12,7 @@ from typing import Any
 
 from kvnode.base import limits
 from kvnode.base.connections import ports
+from kvnode.base.files.folders import parse_output_path
 from kvnode.base.text.booleans import BOOLEANS
 
 
@@ -20,6 +21,16 @@ def parse_text(value: object) -> str:
     if isinstance(value, bool) or not isinstance(value, (str, int, float)):
         raise ValueError("must be text")
     return str(value)
+
+
+def parse_path(value: object) -> str:
+    """Parses a path at which the node creates files."""
+    return parse_output_path(parse_text(value))
+
+
+def parse_paths(value: object) -> tuple[str, ...]:
+    """Parses a list of such paths as `parse_path` takes."""
+    return tuple(map(parse_path, parse_list(value)))
 
 
 def parse_level(value: object) -> str:
@@ -136,6 +147,14 @@ def urls_of(*schemes: str) -> Callable[[Any], None]:
             ports.parse_url(url, schemes)
 
     return check
+
+
+def check_listen_urls(value: tuple[str, ...]) -> None:
+    """Checks URLs to listen on. For a Unix socket, the node creates a file."""
+    for url in value:
+        address = ports.parse_url(url, ports.SCHEMES)
+        if address.is_unix:
+            parse_output_path(address.host)
 
 
 def check_native_urls(value: tuple[str, ...]) -> None:

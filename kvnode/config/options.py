@@ -66,6 +66,8 @@ _own = partial(_option, etcd=False)
 _urls = partial(
     _option, check=option_parsers.urls_of(*ports.SCHEMES), parse=option_parsers.parse_urls
 )
+_listen_urls = partial(_urls, check=option_parsers.check_listen_urls)
+_path = partial(_option, parse=option_parsers.parse_path)
 _size = partial(_option, parse=option_parsers.parse_size, unit="bytes")
 _rate = partial(_size, check=option_parsers.check_rate, unit="bytes/s", etcd=False)
 
@@ -77,25 +79,29 @@ class OptionValues:
     name: str = _option(
         "default", "This member's name.", option_parsers.check_name, heading="Member"
     )
-    data_dir: str = _option("", "Data directory (default: NAME.kvnode).")
-    wal_dir: str = _option(
+    data_dir: str = _path("", "Data directory (default: NAME.kvnode).")
+    wal_dir: str = _path(
         "",
         "Directory for the write-ahead log, to put it on a separate disk. The data directory "
         "remembers this location (default: inside the data directory).",
     )
-    listen_client_urls: tuple[str, ...] = _urls(
+    listen_client_urls: tuple[str, ...] = _listen_urls(
         (f"http://localhost:{ports.CLIENT_PORT}",),
         "URLs for the etcd API, both gRPC and HTTP: "
         "http://HOST:PORT (port 0 picks a free one) or unix://PATH. https:// and unixs:// use TLS.",
     )
-    listen_client_http_urls: tuple[str, ...] = _urls(
+    listen_client_http_urls: tuple[str, ...] = _listen_urls(
         (), "Separate URLs for JSON and HTTP pages. --listen-client-urls then serves only gRPC."
     )
     advertise_client_urls: tuple[str, ...] = _urls(
         (), "Client URLs to advertise (default: --listen-client-urls)."
     )
-    listen_peer_urls: tuple[str, ...] = _urls(_PEER_URLS, "URLs to listen on for other members.")
-    listen_metrics_urls: tuple[str, ...] = _urls((), "Extra URLs for /metrics and health checks.")
+    listen_peer_urls: tuple[str, ...] = _listen_urls(
+        _PEER_URLS, "URLs to listen on for other members."
+    )
+    listen_metrics_urls: tuple[str, ...] = _listen_urls(
+        (), "Extra URLs for /metrics and health checks."
+    )
     cors: tuple[str, ...] = _option(
         (), "Origins that browsers may call from, or * for all (default: loopback and this node)."
     )
@@ -356,7 +362,9 @@ class OptionValues:
         "auto", "json, console or auto (console on a terminal).", one_of("auto", "json", "console")
     )
     log_outputs: tuple[str, ...] = _option(
-        ("default",), "stderr, stdout or files to append to. default and systemd/journal: stderr."
+        ("default",),
+        "stderr, stdout or files to append to. default and systemd/journal: stderr.",
+        parse=option_parsers.parse_paths,
     )
     enable_log_rotation: bool = _option(False, "Rotate the files of --log-outputs when full.")
     log_rotation_config_json: str = _option(

@@ -14,6 +14,7 @@ from typing import Any
 from kvnode.base import limits
 from kvnode.base.connections import ports
 from kvnode.base.errors import ConfigError
+from kvnode.base.files.folders import UnexpandedPathError, parse_output_path
 from kvnode.config import memory_plan
 from kvnode.config.gateway_count import with_default_gateways
 from kvnode.config.node_config import Config
@@ -32,7 +33,7 @@ def complete(settings: Mapping[str, Any], machine_bytes: int, cores: float = 1) 
     alone = ",".join(f"{config.name}={url}" for url in config.initial_advertise_peer_urls)
     config = dataclasses.replace(
         config,
-        data_dir=config.data_dir or f"{config.name}.kvnode",
+        data_dir=config.data_dir or _default_data_dir(config.name),
         advertise_client_urls=config.advertise_client_urls or config.listen_client_urls,
         listen_zmq_urls=_native_urls(config, explicit="listen-zmq-urls" in settings),
         listen_zmq_explicit="listen-zmq-urls" in settings,
@@ -57,6 +58,13 @@ def complete(settings: Mapping[str, Any], machine_bytes: int, cores: float = 1) 
     if "gateways" in settings:
         return config_for(config.gateways)
     return with_default_gateways(config_for, cores)
+
+
+def _default_data_dir(name: str) -> str:
+    try:
+        return parse_output_path(f"{name}.kvnode")
+    except UnexpandedPathError as error:
+        raise ConfigError(f'--name "{name}" gives the default of --data-dir, but {error}') from None
 
 
 def _fit_memory(config: Config, settings: Mapping[str, Any], machine_bytes: int) -> Config:

@@ -21,21 +21,40 @@ _REMOTE = r"""(?ix)
     | (s3|gs|az|https?)?// | \\\\   # s3//bucket, //server/share
     | [^/]*\.(amazonaws\.com|googleapis\.com|windows\.net|cloudflarestorage\.com)(/|$)
 """
+_FILE_OF_HOST = r"(?=.*:\d)[^/@]*\.\w+"  # named after an endpoint, as in 127.0.0.1:2379.db
+
+
+class UnexpandedPathError(ArgumentError, ValueError):
+    """A path begins with `$` or `~`. It is a ValueError too, as the parsers of flags expect."""
+
+
+def parse_output_path(path: str) -> str:
+    """Returns a path at which files will be created, unchanged. Errors: UnexpandedPathError.
+
+    A shell leaves the `~` in --certs-dir=~/certs, and Kubernetes leaves $(BUCKET) if that variable
+    is undefined. The files would then land in a folder of that name in the working directory.
+    """
+    if path.startswith(("$", "~")):
+        shown = hide_passwords(path)
+        raise UnexpandedPathError(
+            f"the {path[0]} in {shown} was not expanded: give a full path. For that very name, "
+            f"write ./{shown}"
+        )
+    return path
 
 
 def require_local(path: str, alternative: str) -> None:
     """Refuses a path that looks remote, because a copy that is meant to be there would stay here.
 
-    It also refuses "-", and a "~" that no shell has expanded, as in --archive=~/backups.
+    It also refuses "-", and what `parse_output_path` refuses.
     `alternative` is the advice for a user who meant another machine. Errors: ArgumentError.
     """
-    if re.fullmatch("-|~|~[^/]*/.*", path):
-        meant = "standard output" if path == "-" else "a home directory"
+    parse_output_path(path)
+    if path == "-":
         raise ArgumentError(
-            f"{hide_passwords(path)} does not stand for {meant} here: give a full path. For that "
-            f"very name, write ./{hide_passwords(path)}"
+            "- does not stand for standard output here: give a path. For that very name, write ./-"
         )
-    if re.match(_REMOTE, re.sub(_TIME_OF_DAY, "", path)):
+    if re.match(_REMOTE, re.sub(_TIME_OF_DAY, "", path)) and not re.fullmatch(_FILE_OF_HOST, path):
         raise ArgumentError(
             f"{hide_passwords(path)} looks remote: {alternative}. For a local path, begin with ./ "
             "or a single /"

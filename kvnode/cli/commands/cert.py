@@ -15,7 +15,7 @@ from kvnode.base.files.file_types import is_folder
 from kvnode.base.limits import CA_VALID_DAYS, CERTIFICATE_VALID_DAYS, COMMON_NAME_BYTES_MAX
 from kvnode.base.text.log_text import log_text
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Args, Flag, command, seconds
+from kvnode.cli.flags import Args, Flag, command, output_path, seconds
 from kvnode.cli.output.stdio import write_line
 from kvnode.config.bootstrap_settings import bootstrap_settings
 
@@ -29,7 +29,7 @@ _LABEL = r"(?!-)[a-z0-9_-]{1,63}(?<!-)"
 _HOST_NAME = re.compile(rf"(?=.{{1,253}}$)(\*\.)?({_LABEL}\.)*+(?![0-9]+$){_LABEL}")
 _EXAMPLE = "`kvnode cert create --members n1=10.0.0.1,n1=n1.example.org,n2=10.0.0.2 --users root`"
 
-_FOLDER = Flag("certs-dir", "The directory of the certificates", "certs", metavar="DIR")
+_FOLDER = output_path("certs-dir", "The directory of the certificates", "DIR", default="certs")
 _VALID_FOR = seconds(
     "valid-for",
     f"How long a member's or a user's certificate is valid, at most {CA_VALID_DAYS}d  "

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 
 from kvnode.base.files.atomic_file import PART, atomic_file
+from kvnode.base.files.folders import parse_output_path
 from kvnode.base.files.safe_paths import locate, remove_file
 from kvnode.base.text.log_text import hide_passwords
 from kvnode.cli.fault import EXIT_ARGS, Fault
@@ -118,7 +119,7 @@ def _name(args: Args) -> str:
 def _write(text: str, *path: str) -> None:
     """Replaces a file atomically."""
     with (
-        locate(config_path(*path), make_folders=True) as location,
+        locate(parse_output_path(config_path(*path)), make_folders=True) as location,
         atomic_file(location, shared=True) as file,
     ):
         file.write(text.encode())

@@ -12,7 +12,17 @@ from kvnode import __version__
 from kvnode.base.errors import ConfigError
 from kvnode.base.versions import API_VERSION, ETCD_VERSION
 from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault
-from kvnode.cli.flags import HELP_FLAGS, Args, Command, Flag, command, number, positional, switch
+from kvnode.cli.flags import (
+    HELP_FLAGS,
+    Args,
+    Command,
+    Flag,
+    command,
+    number,
+    output_path,
+    positional,
+    switch,
+)
 from kvnode.cli.global_flags import client_command
 from kvnode.cli.output.stdio import report, write_line
 
@@ -159,7 +169,7 @@ def _load(arguments: list[str]) -> LoadedConfig:
         least=1,
         most=7,
     ),
-    Flag(
+    output_path(
         "data-dir",
         "Directory for the members' data",
         default="dev.kvnode",
@@ -218,8 +228,10 @@ def zmq_key(args: Args) -> None:
     import zmq
 
     from kvnode.base.connections.curve_keys import read_key
+    from kvnode.base.files.folders import parse_output_path
     from kvnode.base.files.safe_paths import open_file
 
+    parse_output_path(file)
     if not os.path.exists(file):
         with open(file, "xb", opener=lambda path, flags: open_file(path, flags, 0o600)) as out:
             out.write(zmq.curve_keypair()[1] + b"\n")

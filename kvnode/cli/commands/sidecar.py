@@ -16,8 +16,9 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from kvnode.base.errors import CallerError, UnavailableError
+from kvnode.base.files.folders import parse_output_path
 from kvnode.cli.fault import EXIT_ARGS, DiscoveryError, Fault, hint_for
-from kvnode.cli.flags import Args, Flag, number, positional, seconds, switch
+from kvnode.cli.flags import Args, Flag, number, output_path, positional, seconds, switch
 from kvnode.cli.global_flags import (
     ask_for_missing_password,
     client_command,
@@ -136,7 +137,7 @@ def render(args: Args) -> None:
 
 def _templates_and_files(args: Args) -> tuple[list[str], list[str]]:
     templates = args.positional[::2]
-    files = args.positional[1::2]
+    files = list(map(parse_output_path, args.positional[1::2]))
     if not files or len(templates) != len(files):
         raise Fault(
             "render takes a template and the file to write, or several such pairs",
@@ -218,7 +219,7 @@ async def _outlast_outage[T](attempt: Callable[[], Awaitable[T]]) -> T:
     ),
     _ALLOW_EMPTY,
     _EXACT,
-    Flag(
+    output_path(
         "cache",
         "Keep the keys in this file, and start from it if the store is down",
         metavar="FILE",

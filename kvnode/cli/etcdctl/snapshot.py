@@ -23,7 +23,7 @@ from kvnode.cli.fault import (
     UsageFault,
     hint_for,
 )
-from kvnode.cli.flags import Args, Flag, command, number, positional, switch, when
+from kvnode.cli.flags import Args, Flag, command, number, output_path, positional, switch, when
 from kvnode.cli.global_flags import client_command, connect, endpoints, output
 from kvnode.cli.output import formats
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, progress_bar
@@ -42,8 +42,8 @@ _STATUS_HEAD = ("hash", "revision", "total keys", "total size", "version")
 
 MEMBER_FLAGS = (
     Flag("name", "Name of the member  [default]", metavar="NAME"),
-    Flag("data-dir", "New or empty data directory  [NAME.kvnode]", metavar="DIR"),
-    Flag("wal-dir", "New or empty directory for the WAL, on a separate disk", metavar="DIR"),
+    output_path("data-dir", "New or empty data directory  [NAME.kvnode]", metavar="DIR"),
+    output_path("wal-dir", "New or empty directory for the WAL, on a separate disk", metavar="DIR"),
     Flag("initial-cluster", "Members of the new cluster  [only this one]", metavar="NAME=URL,..."),
     Flag("initial-cluster-token", "Distinguishes clusters with the same addresses  [etcd-cluster]"),
     Flag("initial-advertise-peer-urls", "Peer URLs  [http://localhost:2380]", metavar="URL,..."),

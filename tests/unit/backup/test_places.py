@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import stat
 from pathlib import Path
 from unittest.mock import patch
@@ -73,11 +74,11 @@ def test_a_snapshot_is_saved_only_to_a_local_file(
     assert "looks remote" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("place", ["~", "~/backups", "~ann/backups", "-"])
+@pytest.mark.parametrize("place", ["~", "~/backups", "~ann/backups", "$BUCKET/prod", "-"])
 def test_what_only_a_shell_or_a_pipe_would_understand_is_refused(
     place: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with pytest.raises(ArgumentError, match=f"write ./{place}"):
+    with pytest.raises(ArgumentError, match=re.escape(f"write ./{place}")):
         open_storage(place)
     assert run(["snapshot", "save", place, "--data-dir=data"]) != 0
     assert f"write ./{place}" in capsys.readouterr().err
