@@ -22,7 +22,7 @@ import os
 import re
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 from kvnode.base.errors import ArgumentError, KvnodeError, command_line_text
 from kvnode.base.system.utf8_mode import use_utf8
@@ -43,6 +43,7 @@ from kvnode.cli.output.stdio import discard_output, report
 from kvnode.cli.secrets import hide_secret_arguments, withholding_credentials
 
 _WRITERS = {"put", "del", "txn", "compaction", "lease", "member", "alarm", "user", "role", "auth"}
+_PASS_CREDENTIALS = {"lock", "watch"}  # to their commands, which often are etcdctl or kvnode
 _IN_FLIGHT = "a change that was already sent may still be made: check before you repeat it"
 
 
@@ -105,7 +106,7 @@ def _help(words: list[str]) -> int:
 def _run(name: str, words: list[str]) -> int:
     """Runs a command, or prints its help. Returns the exit status."""
     try:
-        with withholding_credentials():
+        with nullcontext() if name in _PASS_CREDENTIALS else withholding_credentials():
             return _dispatch(name, words)
     except HelpRequest as request:
         from kvnode.cli.help import command_help

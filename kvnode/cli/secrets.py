@@ -1,10 +1,10 @@
-"""Keeps a command's credentials out of the process list, and from the programs that it starts."""
+"""Keeps a command's credentials out of the process list, and from programs that it starts."""
 
 from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from kvnode.base.text.log_text import hide_flag_values, hide_passwords
@@ -54,13 +54,24 @@ def withholding_credentials() -> Iterator[None]:
 
 def hide_secret_arguments() -> None:
     """Hides passwords and tokens in the command line that `ps` shows to every user."""
-    shown = list(map(hide_passwords, hide_flag_values(sys.argv, _SECRET_FLAGS)))
-    if shown == sys.argv:
-        return
+    if _without_secrets(sys.argv) != sys.argv:
+        set_process_title(sys.argv)
+
+
+def set_process_title(words: Sequence[str], name: str = "") -> None:
+    """Sets the command line that `ps` shows, without its passwords and tokens.
+
+    name: what `pgrep` finds. By default it stays as it is.
+    """
     import setproctitle
 
     os.environ["SPT_NOENV"] = "1"  # otherwise it overwrites /proc/self/environ, which `exec` reads
-    name = setproctitle.getthreadtitle()
-    setproctitle.setproctitle(os.fsencode(" ".join(shown)).decode(errors="replace"))
-    setproctitle.setthreadtitle(name)  # so that `pgrep kvnode` still finds it
+    name = name or setproctitle.getthreadtitle()
+    title = " ".join(_without_secrets(words))
+    setproctitle.setproctitle(os.fsencode(title).decode(errors="replace"))
+    setproctitle.setthreadtitle(name)
     del os.environ["SPT_NOENV"]
+
+
+def _without_secrets(words: Sequence[str]) -> list[str]:
+    return list(map(hide_passwords, hide_flag_values(words, _SECRET_FLAGS)))

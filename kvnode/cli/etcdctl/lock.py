@@ -13,8 +13,10 @@ import time
 from contextlib import suppress
 
 from kvnode.base.system.utf8_mode import PYTHON
-from kvnode.cli.etcdctl import lock_guard
-from kvnode.cli.etcdctl.lock_guard import RESULT, UPDATE, forwarded_signals
+from kvnode.cli.children import lock_guard
+from kvnode.cli.children.lock_guard import RESULT, UPDATE
+from kvnode.cli.children.process_tree import child_pids
+from kvnode.cli.children.signal_relay import forwarded_signals
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, number, positional, switch
 from kvnode.cli.global_flags import client_command, connect, output
@@ -34,8 +36,9 @@ def lock(args: Args) -> None:
     # Run a job on only one machine at a time; the others wait
     kvnode lock jobs -- ./nightly.sh --all
 
-    COMMAND gets ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. Its exit status is passed on.
-    Signals such as SIGTERM are forwarded to it, and the lock is held until it has ended.
+    COMMAND gets kvnode's environment, with any login in it, plus ETCD_LOCK_KEY and ETCD_LOCK_REV.
+    Its exit status is passed on. A signal such as SIGTERM reaches it once, and the lock is held
+    until it has ended.
 
     If the lock is lost or about to expire, or if kvnode is killed, COMMAND gets SIGTERM. A tenth of
     the TTL later, all its processes get SIGKILL. A lost lock gives the exit status 1.
@@ -108,7 +111,7 @@ def _execute(command: list[str], held: Lock, grace_seconds: float) -> None:
 
     variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.revision)}
     lock_guard.adopt_orphans()
-    unrelated = lock_guard.child_pids()  # such as the `tee` of a shell's >(tee log)
+    unrelated = child_pids()  # such as the `tee` of a shell's >(tee log)
     channel, other_end = socket.socketpair()
     with channel:
         update()

@@ -7,12 +7,13 @@ The client's watch delivers each event once, but without the response that carri
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from functools import partial
 
 from kvnode.base.errors import RequestError, StoreReplacedError
+from kvnode.cli.children.event_commands import event_commands
 from kvnode.cli.etcdctl.txn import split_words
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_INTERRUPTED, Fault
 from kvnode.cli.flags import Args, Command, positional, switch, when
@@ -33,6 +34,8 @@ FLAGS = (
     switch("progress-notify", "Print the server's progress notifications"),
 )
 _WRONG_COUNT = "bad number of arguments"
+_Execute = Callable[[dict[str, str]], None]
+"""Runs a watch's command with an event's variables."""
 
 
 @client_command(
@@ -52,8 +55,9 @@ def watch(args: Args) -> None:
     # Run a command after each change
     kvnode watch /config/app -- systemctl reload app
 
-    COMMAND runs once for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
-    ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment.
+    COMMAND runs once for each event. It gets kvnode's environment, with any login in it, plus
+    ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE. A signal that
+    ends the watch also reaches a running COMMAND once, and the watch waits for it.
     """
     out = output(args, unsupported=["table", "protobuf"])
     if args.interactive:
@@ -61,11 +65,12 @@ def watch(args: Args) -> None:
         _interactive(args, out)
         return
     span, words = _range_and_command(args)
-    with connect(args) as client:
+    with connect(args) as client, ExitStack() as stack:
+        execute = partial(stack.enter_context(event_commands(words)).run, words) if words else None
         if span[0].endswith((b"/", b"/*")):
             note_if_folder(args, client, "watch", *span)
         client._background.run(
-            lambda: _print(_PrintedWatch(client._async._watches, args, span), out, words)
+            lambda: _print(_PrintedWatch(client._async._watches, args, span), out, execute)
         )
     raise Fault("watch is canceled by the server", EXIT_INTERRUPTED)
 
@@ -140,8 +145,8 @@ def _print_progress(revision: int) -> None:
     sys.stdout.flush()
 
 
-async def _print(watch: _PrintedWatch, out: Output, words: list[str]) -> None:
-    """Prints events, and runs the command `words` for each, until the server cancels the watch."""
+async def _print(watch: _PrintedWatch, out: Output, execute: _Execute | None) -> None:
+    """Prints events, and runs any command for each, until the server cancels the watch."""
     try:
         while events := await watch.take():
             response = WatchResult(
@@ -156,9 +161,9 @@ async def _print(watch: _PrintedWatch, out: Output, words: list[str]) -> None:
             )
             out.show(response, partial(_event_lines, out))
             sys.stdout.flush()
-            if words:
+            if execute:
                 for event in events:
-                    _execute(words, _event_variables(event, watch.header.revision))
+                    execute(_event_variables(event, watch.header.revision))
     except (RequestError, StoreReplacedError) as error:
         report(f"watch was canceled ({error})")
 
@@ -178,22 +183,13 @@ def _event_variables(event: Event, revision: int) -> dict[str, str]:
     }
 
 
-def _execute(words: list[str], environment: dict[str, str]) -> None:
-    try:
-        status = subprocess.call(words, env=os.environ | environment)
-        if status:
-            raise Fault(f"command {words} error (exit status {status})")
-    except OSError as error:
-        raise Fault(f"command {words} error ({error})") from None
-
-
 # --- interactive ----------------------------------------------------------------------------------
 
 
 def _interactive(args: Args, out: Output) -> None:
     """Starts the watches that standard input requests. They print from the client's thread."""
     command = Command(watch.run, watch.usage, FLAGS)
-    with connect(args) as client:
+    with event_commands() as commands, connect(args) as client:
         run = client._background.run
         watches = run(partial(_InteractiveWatches.create, client._async))
         for line in sys.stdin:
@@ -203,13 +199,14 @@ def _interactive(args: Args, out: Output) -> None:
             elif words[:1] == ["watch"]:
                 options = command.parse("watch", words[1:])
                 span, words = _range_and_command(options)
-                run(partial(_start, _PrintedWatch(watches, options, span), out, words))
+                execute = partial(commands.run, words) if words else None
+                run(partial(_start, _PrintedWatch(watches, options, span), out, execute))
             else:
                 report(f"Invalid command {line.rstrip()} (only support watch)")
     raise Fault("error reading watch request line: EOF", EXIT_INPUT)
 
 
-async def _start(watch: _PrintedWatch, out: Output, words: list[str]) -> None:
+async def _start(watch: _PrintedWatch, out: Output, execute: _Execute | None) -> None:
     """Opens a watch, and prints its events in the background."""
     await watch.open()
-    watch._link.spawn(_print(watch, out, words))
+    watch._link.spawn(_print(watch, out, execute))

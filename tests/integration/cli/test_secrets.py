@@ -1,4 +1,4 @@
-"""A command's credentials reach neither the programs that it starts, nor `ps`."""
+"""A command's credentials don't reach `ps`. Only `lock` and `watch` pass them to a program."""
 
 from __future__ import annotations
 
@@ -19,36 +19,45 @@ from tests.support.waiting import SECONDS_MAX, wait_until
 pytestmark = pytest.mark.full
 
 DUMP = "sh -c 'env > part && mv part seen'"
+NAMES = "USER", "PASSWORD", "AUTH_JWT_TOKEN", "CERT", "KEY", "CURVE_KEY", "IDENTITY"
+SECRETS = {f"{tool}_{name}": "s3cret" for tool in ("KVNODE", "ETCDCTL") for name in NAMES}
 
 
 @pytest.mark.parametrize(
     "line",
     [
         f"exec --prefix /app/ -- {DUMP}",
-        f"lock job -- {DUMP}",
-        f"watch /app/a --rev 1 -- {DUMP}",
         f'render template out --prefix /app/ --reload "{DUMP}"',
         f'render template out --prefix /app/ --check "{DUMP} {{file}}"',
         f'register web h:1 --check "{DUMP}"',
     ],
-    ids=["exec", "lock", "watch", "reload", "render's check", "register's check"],
+    ids=["exec", "reload", "render's check", "register's check"],
 )
 def test_no_program_inherits_credentials(node: Node, tmp_path: Path, line: str) -> None:
-    names = "USER", "PASSWORD", "AUTH_JWT_TOKEN", "CERT", "KEY", "CURVE_KEY", "IDENTITY"
-    secrets = {f"{tool}_{name}": "s3cret" for tool in ("KVNODE", "ETCDCTL") for name in names}
+    assert "s3cret" not in environment_of_program(node, tmp_path, line)
+
+
+@pytest.mark.parametrize("line", ["lock job", "watch /app/a --rev 1"])
+def test_lock_and_watch_pass_the_environment_on(node: Node, tmp_path: Path, line: str) -> None:
+    seen = environment_of_program(node, tmp_path, f"{line} -- {DUMP}")
+    assert {f"{name}=s3cret" for name in SECRETS} <= set(seen.splitlines())
+    assert "WITHHELD" not in seen and "SPT_NOENV" not in seen
+
+
+def environment_of_program(node: Node, tmp_path: Path, line: str) -> str:
     kept = {"KVNODE_ENDPOINTS": node.endpoint, "DB_PASSWORD": "own"}
     unused = "--token=", "--cert=", "--key=", "--curve-key="
     (tmp_path / "template").write_text('{{ key("a") }}')
     with Client(node.endpoint, SECONDS_MAX) as client:
         client.put("/app/a", "1")
     command = [*KVNODE, *unused, *shlex.split(line)]
-    with subprocess.Popen(command, cwd=tmp_path, env=os.environ | secrets | kept) as process:
+    with subprocess.Popen(command, cwd=tmp_path, env=os.environ | SECRETS | kept) as process:
         try:
             seen = wait_until((tmp_path / "seen").read_text, retry_on=FileNotFoundError)
         finally:
             process.terminate()
-    assert "s3cret" not in seen
     assert {f"{name}={value}" for name, value in kept.items()} <= set(seen.splitlines())
+    return seen
 
 
 def test_a_withheld_login_is_not_replaced_by_the_contexts(tmp_path: Path) -> None:
