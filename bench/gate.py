@@ -34,7 +34,7 @@ from tests.support.servers.node import Node
 WORKLOAD = "range"
 ROUNDS = 24
 SETTINGS: dict[str, Any] = {"clients": 1, "conns": 1, "duration": "0.1s", "warm_up": "0.02s"}
-OBJECTIVES = ("p50<=+10%", "p99<=+10%", "rate>=90%")
+OBJECTIVES = ("p50<=+10%,p99<=+100%,errors<=0%", "p50<=+10%", "p99<=+10%", "rate>=90%")
 """The first is the guide's."""
 ROWS = ("same", "slower")
 SLOWDOWN = 1.5

@@ -1,6 +1,6 @@
 """Load tests from Python: what `kvnode bench` and `kvnode bench compare` do.
 
-result = measure([old, new], "range", rounds=24, slo="p50<=+10%", duration=0.1, clients=1)
+result = measure([old, new], "range", rounds=24, slo="p50<=+10%,p99<=+100%", duration=0.1)
 assert result.verdict == "passed", result.markdown()
 """
 
@@ -56,6 +56,11 @@ class LoadTest:
             for measure in assessment.compared_measures
         ]
 
+    @property
+    def uncovered_regressions(self) -> list[Ratio]:
+        """The figures without an objective that are clearly over 10% worse than the baseline's."""
+        return self.assessment.uncovered_regressions()
+
     def json(self) -> bytes:
         """Returns all measurements and the verdict, as `--save` writes them."""
         derived = {
@@ -63,6 +68,7 @@ class LoadTest:
             "verdict": self.verdict,
             "checks": self.checks,
             "ratios": self.ratios,
+            "uncovered_regressions": self.uncovered_regressions,
             "confidence": self.assessment.confidence,
             "not_compared": [str(unpaired) for unpaired in self.assessment.unpaired],
         }

@@ -95,12 +95,7 @@ class Recorder:
         self.count = self.failed = 0
         self._totals = [_Totals(counts_keys=name == WATCH) for name in self.names]
         self._after_end = [np.empty(0, SAMPLE)]
-        self._in_all = np.array(
-            [
-                name in workload.operations and workload.operations[name].kind != "compact"
-                for name in self.names
-            ]
-        )
+        self._in_all = np.array([name in workload.names_in_totals for name in self.names])
         self._intervals = 0
         self._intervals_per_point = 1
 

@@ -147,6 +147,11 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
             names.append(PROGRESS)
         return names
 
+    @property
+    def names_in_totals(self) -> list[str]:
+        """Those of `names` that the totals include. Watches and compactions are left out."""
+        return [name for name, operation in self.operations.items() if operation.kind != "compact"]
+
 
 READS = ("range", "list", "count", "read-modify-write")
 _NEED_KEYS = (*READS, "delete", "compact")

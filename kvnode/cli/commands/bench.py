@@ -1,8 +1,8 @@
 """The `bench` commands, which generate load and compare clusters.
 
-Exit status: 0 done; 1 an absolute objective was missed, a response was wrong, most requests failed,
-or the run failed; 5 interrupted; 11 regressed; 12 inconclusive; 128 wrong flags, a bad workload, or
-runs that can't be compared.
+Exit status: 0 done; 1 an absolute objective was missed, a response was wrong, or the run failed;
+5 interrupted; 11 regressed; 12 inconclusive; 128 wrong flags, a bad workload, or runs that can't be
+compared.
 
 Shell completion imports this module, so the functions import kvnode.loadgen only when they run.
 """
@@ -35,6 +35,7 @@ from kvnode.cli.flags import (
     choice,
     command,
     number,
+    output_path,
     positional,
     refuse_both,
     seconds,
@@ -107,8 +108,8 @@ _OUTPUT = (
         default=None,
         repeats=True,
     ),
-    Flag("save", "Save the run as JSON", metavar="FILE"),
-    Flag("report", "Write a report with charts as one HTML file", metavar="FILE"),
+    output_path("save", "Save the run as JSON", metavar="FILE"),
+    output_path("report", "Write a report with charts as one HTML file", metavar="FILE"),
 )
 _LOAD = (
     Flag(
@@ -154,9 +155,10 @@ def run_command(args: Args) -> int:
     kvnode bench ycsb-a --target old=http://a:2379 --target new=http://b:2379 \\
         --report ab.html
 
-    # Fail if the median latency of `new` is over 10% higher than that of `old`
+    # Fail if `new` adds 10% to the median latency, doubles the p99, or has errors
     kvnode bench range --target old=http://a:2379 --target new=http://b:2379 \\
-        --clients 1 --duration 0.1s --warm-up 0.02s --rounds 24 --slo 'p50<=+10%'
+        --clients 1 --duration 0.1s --warm-up 0.02s --rounds 24 \\
+        --slo 'p50<=+10%,p99<=+100%,errors<=0%'
 
     # Chart throughput and latency by concurrency
     kvnode bench put --clients 1,10,100,1000 --report clients.html
@@ -167,8 +169,9 @@ def run_command(args: Args) -> int:
     before it and other runs together reach 80% of the quota.
 
     The first target is the baseline of the others. The exit status is 1 if the run has failed, 11
-    if a target has regressed, and 12 if that is inconclusive. -w markdown prints a comment for a
-    pull request.
+    if a target has regressed, and 12 if that is inconclusive. One failed request fails the run,
+    unless --slo has another bound, such as errors<1%. -w markdown prints a comment for a pull
+    request.
     """
     from kvnode.loadgen.judging.objectives import parse_objectives
     from kvnode.loadgen.results import Case
@@ -254,8 +257,8 @@ def compare(args: Args) -> int:
     kvnode bench compare before.json after.json --slo 'p99<=+10%,rate>=95%'
 
     A target is compared with its namesake in the first run, if their workloads are equal. Two runs
-    of one target each are compared whatever their names. Errors that the first run did not have
-    are a regression.
+    of one target each are compared whatever their names. One failed request fails the
+    comparison, unless --slo has another bound, such as errors<1%.
     """
     from kvnode.loadgen import api
 

@@ -40,6 +40,28 @@ class Objective(NamedTuple):
         return bool(_SIGNS[self.sign](value, self.bound))
 
 
+NO_ERRORS = Objective("errors<=0%", ALL, "errors", "<=", bound=0, is_relative=False)
+
+
+def implied_objectives(objectives: Iterable[Objective], workload: Workload) -> list[Objective]:
+    """Returns a bound on the errors of each operation that these objectives leave without one.
+
+    The default is NO_ERRORS. A bound on the errors of ALL replaces it. Watches and compactions are
+    not part of ALL, so each of them must meet that bound by itself.
+    """
+    bounds = [objective for objective in objectives if objective.measure == "errors"]
+    covered = {objective.operation for objective in bounds}
+    general = [objective for objective in bounds if objective.operation == ALL]
+    if general:
+        covered.update(workload.names_in_totals)
+    return [
+        objective._replace(operation=name, text=f"{name}:{objective.text.removeprefix(f'{ALL}:')}")
+        for name in workload.names
+        if name not in covered
+        for objective in general or [NO_ERRORS]
+    ]
+
+
 def percentile_of(measure: str) -> float | None:
     """Returns a latency's percentile, from 0 to 100, and None for other measures."""
     if measure in ("rate", "errors"):

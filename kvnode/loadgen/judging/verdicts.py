@@ -5,6 +5,8 @@ objective, that is the confidence interval of the ratio. For an absolute one, it
 value, or is open on one side while samples are missing. The check passes if the whole range meets
 the objective, misses it if none of the range does, and is inconclusive otherwise.
 
+Errors have a default objective, which no request may miss. It gets a check only if it is missed.
+
 The more relative checks a run has, the likelier one of them is unlucky. So they share one
 FALSE_ALARM_PART (Bonferroni's correction), and all intervals of the run have that confidence.
 """
@@ -13,13 +15,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
-from math import ceil, inf, isfinite, nan, sqrt
+from math import ceil, inf, isfinite
 from typing import NamedTuple
 
 from msgspec import Struct
 
 from kvnode.loadgen.judging.intervals import ROUNDS_MAX, Estimate, estimate
-from kvnode.loadgen.judging.objectives import Objective, parse_objectives, percentile_of
+from kvnode.loadgen.judging.objectives import (
+    Objective,
+    implied_objectives,
+    parse_objectives,
+    percentile_of,
+)
 from kvnode.loadgen.judging.pairs import Pair, Unpaired, baselines_of, find_pairs
 from kvnode.loadgen.judging.set_rates import comparable_rounds, served_part
 from kvnode.loadgen.results import (
@@ -41,6 +48,9 @@ SAMPLES_MIN = 10
 CARRIED_PART_MIN = 0.9
 """A step of a sweep must serve this part of its rate."""
 RATIO_SHOWN_MAX = 100
+REGRESSION_PART_MIN = 0.1
+"""Without an objective, a figure has clearly regressed if its whole interval is this much worse."""
+REGRESSION_MEASURES = "rate", "p50", "p99", "p99.9"
 ROUNDS_ADVISED = 6
 """For a run with a single round, whose noise is unknown."""
 
@@ -48,10 +58,10 @@ ROUNDS_ADVISED = 6
 class Verdict(StrEnum):
     """The outcome of a load test, or of one check. Each equals its text, such as "passed".
 
-    PASSED: the objectives were met. INCONCLUSIVE: there is too much noise, or too little data.
-    REGRESSED: a relative objective was missed, or there were errors that the baseline did not have.
-    FAILED: an absolute objective was missed, a response was wrong, most requests failed, or an
-    error ended the run. An interrupted run is at best INCONCLUSIVE.
+    PASSED: the objectives were met. INCONCLUSIVE: there is too much noise or too little data, or
+    the baseline had too many errors. REGRESSED: a relative objective was missed.
+    FAILED: an absolute objective was missed, such as the default `errors<=0%`, a response was
+    wrong, or an error ended the run. An interrupted run is at best INCONCLUSIVE.
     """
 
     PASSED = "passed"
@@ -78,6 +88,11 @@ class Ratio(Struct):
     interval: tuple[float, float] | None = None
     """Its confidence interval. It is None without a value, and for a single round."""
 
+    def __str__(self) -> str:
+        measure = self.measure if self.operation == ALL else f"{self.operation}:{self.measure}"
+        value = "unknown" if self.value is None else describe_ratio(self.value, self.interval)
+        return f"{self.workload} on {self.target}, {measure}: {value} that of {self.baseline}."
+
 
 class Check(Struct):
     """The verdict on one objective, for one workload on one target."""
@@ -89,7 +104,7 @@ class Check(Struct):
     target: str
     """The target's name."""
     objective: str
-    """The objective as it was written, or a rule that needs none, such as "no new errors"."""
+    """The objective as it was written, a default one, or a rule such as "verification"."""
     finding: str
     """What was measured, in words. If it is inconclusive, this says what would decide it."""
     rounds_needed: int | None = None
@@ -129,6 +144,36 @@ class Assessment(NamedTuple):
             ratio.value = found.ratio
             ratio.interval = found.interval(self.confidence) if isfinite(found.error) else None
         return ratio
+
+    def uncovered_regressions(self) -> list[Ratio]:
+        """Returns the figures that are clearly worse than the baseline's, but have no objective."""
+        ratios = (
+            self.ratio(pair, operation, measure)
+            for pair in self.pairs
+            for operation, measure in _uncovered_figures(self.objectives, pair)
+        )
+        return list(filter(_is_clear_regression, ratios))
+
+
+def _uncovered_figures(objectives: Sequence[Objective], pair: Pair) -> Iterator[tuple[str, str]]:
+    """Yields each operation and measure that no objective bounds."""
+    totals = pair.case.workload_of(pair.target).names_in_totals
+    # If ALL consists of one operation, both names mean the same figures.
+    aliases = {totals[0]: ALL} if len(totals) == 1 else {}
+    covered = {(aliases.get(each.operation, each.operation), each.measure) for each in objectives}
+    for operation in pair.case.measurements[pair.target][0].operations:
+        for measure in REGRESSION_MEASURES:
+            if operation not in aliases and (operation, measure) not in covered:
+                yield operation, measure
+
+
+def _is_clear_regression(ratio: Ratio) -> bool:
+    if not ratio.interval:
+        return False
+    low, high = ratio.interval
+    if ratio.measure == "rate":
+        return high < 1 - REGRESSION_PART_MIN
+    return low > 1 + REGRESSION_PART_MIN
 
 
 class _Outcome(NamedTuple):
@@ -180,13 +225,12 @@ def assess(run: Run) -> Assessment:
             capacity = run.capacities.get(target)
             if not case.load:  # a sweep overloads its targets on purpose
                 add(case, target, _check_progress(measurements, objectives))
-            if target in judged and case.load in (0, capacity and capacity.load):
-                add(case, target, _check_absolute(objectives, case, target))
+            if case.load in (0, capacity and capacity.load):
+                check_target = _check_absolute if target in judged else _check_baseline
+                add(case, target, check_target(objectives, case, target))
     for pair in pairs:
         for objective in _applicable(relative, pair.case, pair.target):
             add(pair.case, pair.target, [_check_relative(objective, pair, confidence)])
-        if relative or not pair.case.load:
-            add(pair.case, pair.target, _check_new_errors(pair, objectives))
     for case, target, reason, _ in unpaired:
         measured = target if target in case.measurements else baselines_of(run)[target]
         for objective in _applicable(relative, case, measured):
@@ -271,11 +315,26 @@ def _check_absolute(objectives: Sequence[Objective], case: Case, target: str) ->
         part = served_part(case.workload_of(target), measurements, ALL)
         if part < CARRIED_PART_MIN:
             yield _Outcome(Verdict.FAILED, "the set rate", f"it served {part:.0%} of it")
-    # A failed request has no latency, so none may fail. With a baseline, see `_check_new_errors`.
-    if objectives and len(absolute) == len(objectives):
-        strict = _without_error_bound(measurements, objectives)
-        if failed := sum(over_rounds(measurements, name).failed for name in strict):
-            yield _Outcome(Verdict.FAILED, "no errors", f"{failed:,} failed")
+    yield from _missed(implied_objectives(objectives, case.workload_of(target)), case, target)
+
+
+def _missed(objectives: Iterable[Objective], case: Case, target: str) -> Iterator[_Outcome]:
+    """Yields the failed checks of absolute objectives that the target was not asked to pass."""
+    measurements = case.measurements[target]
+    for objective in _applicable(objectives, case, target):
+        total = over_rounds(measurements, objective.operation)
+        outcome = _check_bound(objective, total, len(measurements))
+        if outcome.verdict == Verdict.FAILED:
+            yield outcome
+
+
+def _check_baseline(objectives: Sequence[Objective], case: Case, target: str) -> Iterator[_Outcome]:
+    """A baseline may be slow. But failed requests distort the figures that others must match."""
+    bounds = [objective for objective in objectives if objective.measure == "errors"]
+    bounds += implied_objectives(objectives, case.workload_of(target))
+    for outcome in _missed(bounds, case, target):
+        finding = f"{outcome.finding}; a baseline with so many errors allows no comparison"
+        yield _Outcome(Verdict.INCONCLUSIVE, outcome.objective, finding)
 
 
 def _measured(objective: Objective, total: Figures) -> float:
@@ -298,7 +357,7 @@ def _check_bound(objective: Objective, total: Figures, rounds: int) -> _Outcome:
         needed, finding = SAMPLES_MIN, f"{value:,.0f}/s"
         low, high = 0, value
     elif percentile is None:
-        needed, finding = samples_needed(objective.bound), f"{value:.3g}%"
+        needed, finding = samples_needed(objective.bound), _describe_errors(value, total)
         low, high = 100 * total.failed / needed, 100
     elif not total.count:
         return _Outcome(Verdict.FAILED, objective.text, "no success")
@@ -314,6 +373,13 @@ def _check_bound(objective: Objective, total: Figures, rounds: int) -> _Outcome:
     if verdict == Verdict.INCONCLUSIVE:
         return _Outcome(verdict, objective.text, *_shortage(samples, needed, rounds))
     return _Outcome(verdict, objective.text, finding)
+
+
+def _describe_errors(percent: float, total: Figures) -> str:
+    if not total.failed:
+        return "0%"
+    kind = max(total.errors, key=total.errors.__getitem__)
+    return f'{percent:.3g}%, because {total.failed:,} failed, most often with "{kind}"'
 
 
 def _estimate(pair: Pair, operation: str, measure: str) -> Estimate | _Shortage:
@@ -355,35 +421,7 @@ def _check_relative(objective: Objective, pair: Pair, confidence: float) -> _Out
     return _Outcome(verdict, objective.text, finding, rounds)
 
 
-# --- errors ---------------------------------------------------------------------------------------
-
-
-def _without_error_bound(
-    measurements: Sequence[Measurement], objectives: Iterable[Objective]
-) -> list[str]:
-    """Returns the operations whose errors no objective such as errors<1% covers."""
-    bounded = {objective.operation for objective in objectives if objective.measure == "errors"}
-    names = [] if ALL in bounded else measurements[0].operations
-    return [name for name in names if name != ALL and name not in bounded]
-
-
-def _check_new_errors(pair: Pair, objectives: Iterable[Objective]) -> Iterator[_Outcome]:
-    """A kind of error is new unless the baseline had it in as large a part of its requests."""
-    own, other = (pair.case.measurements[name] for name in (pair.target, pair.baseline))
-    for name in _without_error_bound(own, objectives):
-        total, baseline = over_rounds(own, name), over_rounds(other, name)
-        scale = (total.count + total.failed) / (baseline.count + baseline.failed or nan)
-        for kind, count in total.errors.items():
-            known = baseline.errors.get(kind, 0)
-            excess = count - known * scale if known else count
-            if excess > 0:
-                # A count of rare events has itself as its variance.
-                is_noise = known and excess < 2 * sqrt(count + known * scale**2)
-                yield _Outcome(
-                    Verdict.INCONCLUSIVE if is_noise else Verdict.REGRESSED,
-                    "no new errors",
-                    f'{count:,} of `{name}` failed with "{kind}", and {known:,} on {pair.baseline}',
-                )
+# --- faults that need no objective ----------------------------------------------------------------
 
 
 def _check_responses(measurements: Sequence[Measurement]) -> Iterator[_Outcome]:
@@ -399,31 +437,10 @@ def _check_progress(
 ) -> Iterator[_Outcome]:
     """Fails a load that did not take place as planned."""
     if not any(measurement.operations[ALL].count for measurement in measurements):
-        problem = "it had no successful request"
+        yield _Outcome(Verdict.FAILED, "the load", "it had no successful request")
     elif objectives and any(measurement.reached_quota for measurement in measurements):
         problem = (
             "it stopped at the quota, too early to judge the objectives. "
             "Compact the store, or write less"
         )
-    else:
-        problem = _mostly_failed(measurements, objectives)
-    if problem:
         yield _Outcome(Verdict.FAILED, "the load", problem)
-
-
-def _mostly_failed(measurements: Sequence[Measurement], objectives: Sequence[Objective]) -> str:
-    """Describes a round that mostly failed. An error-rate objective overrides this rule."""
-    bounded = {objective.operation for objective in objectives if objective.measure == "errors"}
-    for measurement in measurements:
-        for name, figures in measurement.operations.items():
-            if figures.failed > figures.count and not bounded & {name, ALL}:
-                return (
-                    f"it had {figures.failed:,} errors and only {figures.count:,} "
-                    f"successes of `{name}`"
-                )
-        # Without a rate, no requests are sent while the store is unavailable, so few of them fail.
-        total = measurement.operations[ALL]
-        away = sum(max(min(length, total.seconds - start), 0) for start, length in measurement.gaps)
-        if total.failed and away > total.seconds / 2 and not bounded:
-            return f"it had no success in {away:.1f} of its {total.seconds:.1f} s"
-    return ""

@@ -29,6 +29,7 @@ def render(assessment: Assessment) -> str:
     blocks = [
         f"### {_MARKS[verdict]} kvnode bench: {verdict}" if verdict else "### kvnode bench",
         "\n".join(f"- **{check.verdict}** {_code(str(check))}" for check in assessment.checks),
+        "\n".join(f"- ⚠️ {_code(text)}" for text in summary.uncovered_regressions(assessment)),
         *(_code(line) for statement in statements for line in statement.text.splitlines()),
         *(_code(str(unpaired)) for unpaired in assessment.unpaired),
         "<details><summary>Figures and notes</summary>",

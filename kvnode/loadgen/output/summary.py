@@ -349,9 +349,18 @@ def maybe_verdict(assessment: Assessment) -> Statement | None:
         return Statement(f"Verdict: {verdict}.", is_warning=True) if verdict else None
     text = f"Verdict: {verdict}."
     if run.capacities:  # `conclusions` has the load, and what limited it
-        return Statement(text, any(statement.is_warning for statement in conclusions(run)))
-    text += f" The objectives were met: {run.objectives}."
-    return _with_limits(text, _measurements_of(run.cases), bool(_many_unsent(run)))
+        is_warning = any(statement.is_warning for statement in conclusions(run))
+    else:
+        text += f" The objectives were met: {run.objectives}."
+        text, is_warning = _with_limits(text, _measurements_of(run.cases), bool(_many_unsent(run)))
+    regressions = uncovered_regressions(assessment)
+    return Statement("\n".join([text, *regressions]), is_warning or bool(regressions))
+
+
+def uncovered_regressions(assessment: Assessment) -> list[str]:
+    """Returns a sentence for each regression that a passing verdict would otherwise hide."""
+    ratios = assessment.uncovered_regressions() if assessment.verdict == Verdict.PASSED else []
+    return [f"Worse, but no objective covers it: {ratio}" for ratio in ratios]
 
 
 def headlines(assessment: Assessment) -> list[Statement]:

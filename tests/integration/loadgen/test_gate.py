@@ -118,5 +118,5 @@ def test_the_program_of_the_guide(
 @pytest.mark.slow(seconds=10)
 def test_the_benchmark_counts_the_verdicts(capsys: pytest.CaptureFixture[str]) -> None:
     gate.main(["--runs", "2", "--rounds", "1"])
-    counts = re.findall(r"(?m)^\| (\w+) \| `p50.*?` \| \S+ (.*)", capsys.readouterr().out)
+    counts = re.findall(r"(?m)^\| (\w+) \| `p50<=\+10%` \| \S+ (.*)", capsys.readouterr().out)
     assert counts == [(row, "| 0 | 2 | 0 | 0 |") for row in gate.ROWS]

@@ -248,7 +248,7 @@ def test_a_truncated_or_foreign_file_is_named(folder: Path, pattern: str, replac
         ("fast slow --slo p99<+10%", 11, "Regressed: put on slow, p99<+10%: 2.45 ×"),
         ("fast slow --slo p99<+10%,max<1us", 1, "Failed: put on slow, max<1us"),
         ("single.json single.json --slo p99<+10%", 12, "Inconclusive: "),
-        ("fast errors", 11, '41 of `put` failed with "no leader", and 0 on fast'),
+        ("fast errors", 1, "Failed: put on errors, put:errors<=0%: 7.58%"),
         ("fast single.json --slo p99<+10%", 128, "rate (500 instead of 0)"),
         ("fast --slo p99<+10%", 128, "needs a baseline"),
         ("fast --save x --report x", 128, "would overwrite --save x"),

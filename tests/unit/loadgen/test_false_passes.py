@@ -25,6 +25,7 @@ from kvnode.loadgen.results import Capacity, Case, Measurement, Run, ServerFigur
 from kvnode.loadgen.runner import recording, run_rounds, sweep
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import read_workload
+from tests.support.paths import ROOT
 from tests.unit.loadgen.runs import PUT, load_test, measurement, rounds
 
 SAVED_BY_0_8 = Path(__file__).with_name("saved_by_0.8")
@@ -189,6 +190,52 @@ def test_a_sentence_quotes_a_p99_only_from_enough_samples(
 def test_failed_requests_are_named_with_their_target() -> None:
     [(text, _)] = headlines(load_test(old=[measurement([100] * 50, 8)], new=FAST).assessment)
     assert re.search(r"old served [^\n]*\b8 failed\. new served", text) and text.count("ailed") == 1
+
+
+# --- regressions that no objective covers --------------------------------------------------------
+
+STALLING = [measurement([micros] * 480 + [300_000] * 20) for micros in (100, 101, 99)]
+WORSE = "Worse, but no objective covers it: put on new"
+
+
+@pytest.mark.parametrize(
+    ("new", "slo", "named"),
+    [
+        (STALLING, "p50<=+25%", ["p99"]),
+        (STALLING, "p50<=+25%,p99<1s", []),
+        (STALLING, "p50<=+25%,put:p99<1s", []),
+        (rounds(100, 101, 99, count=400), "p50<=+25%", ["rate"]),
+        (rounds(108, 109, 107, count=460), "max<1s", []),
+        (rounds(115, 116, 114), "max<1s", ["p50", "p99"]),
+        (rounds(60, 400, 120), "max<1s", []),
+    ],
+)
+def test_a_passing_verdict_names_a_clear_regression(
+    new: list[Measurement], slo: str, named: list[str], capfd: pytest.CaptureFixture[str]
+) -> None:
+    result = load_test(slo, old=FAST, new=new)
+    result.save("run.json")
+    assert result.verdict == "passed" and run_command(["bench", "compare", "run.json"]) == 0
+    for text in capfd.readouterr().out, result.markdown():
+        assert re.findall(rf"{WORSE}, (\w+): ", text) == named
+    saved = json.loads(result.json())["uncovered_regressions"]
+    assert [ratio["measure"] for ratio in saved] == named
+
+
+def test_the_report_names_it_too() -> None:
+    assert WORSE in load_test(SLO, old=FAST, new=STALLING).html()
+
+
+@pytest.mark.parametrize("page", ["guides/run-a-load-test.md", "reference/commands/bench.md"])
+def test_the_advised_objectives_bound_the_tail_and_the_errors(page: str) -> None:
+    advised = re.findall(r"--slo '(p50<=[^']*)'", (ROOT / "docs" / page).read_text())
+    failing = [measurement([100] * 500, 13)] * 3
+    assert advised
+    for slo in advised:
+        assert load_test(slo, old=FAST, new=FAST).verdict == "passed"
+        assert load_test(slo, old=FAST, new=STALLING).verdict == "regressed"
+        assert load_test(slo, old=FAST, new=failing).verdict == "failed"
+        assert load_test(slo, old=failing, new=FAST).verdict == "inconclusive"
 
 
 # --- objectives and arguments ---------------------------------------------------------------------

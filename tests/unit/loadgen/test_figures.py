@@ -117,24 +117,6 @@ def test_a_run_that_could_not_be_checked_does_not_claim_to_be_correct() -> None:
     assert failures(run_of(unchecked)) and not conclusions(run_of(unchecked))
 
 
-@pytest.mark.parametrize(
-    ("failed", "gap", "objectives", "passes"),
-    [
-        (10, 0.4, "", True),
-        (11, 0, "", False),
-        (11, 0, "errors<60%", True),
-        (1, 0.6, "", False),
-        (0, 0.6, "", True),
-    ],
-)
-def test_a_run_that_mostly_fails_has_failed(
-    failed: int, gap: float, objectives: str, passes: bool
-) -> None:
-    run = run_of(measurement([100] * 100), bad := measurement([100] * 10, failed))
-    run.objectives, bad.gaps = objectives, [(1 - gap, 10)]
-    assert (not failures(run)) == passes
-
-
 @pytest.mark.parametrize("unsent", [1, 30])
 def test_a_run_with_many_unsent_requests_is_not_green(unsent: int) -> None:
     run = run_of(behind := measurement([100] * 100))

@@ -16,10 +16,11 @@ from kvnode.loadgen.judging.objectives import parse_objectives
 from kvnode.loadgen.results import ALL, Measurement, Run, by_round, over_rounds
 from kvnode.loadgen.runner import sweep
 from kvnode.loadgen.target import Target
-from kvnode.loadgen.workload import Workload
+from kvnode.loadgen.workload import Workload, read_workload
 from tests.unit.loadgen.runs import PUT, load_test, measurement, rounds
 
 STEADY = rounds(100, 101, 99, 100, 102, 98)
+NO_LEADER = 'failed, most often with "no leader"'
 
 
 # --- objectives -----------------------------------------------------------------------------------
@@ -71,9 +72,13 @@ def test_a_bad_objective_is_refused(text: str) -> None:
     [
         ("p99<1ms, put:p50<=101us, rate>4999", 0, {}),
         ("p99.9<1ms,max<1s", 0, {"p99.9<1ms": "20.09 ms"}),
-        ("p99<1ms", 1, {"no errors": "1 failed"}),
+        ("p99<1ms", 1, {"put:errors<=0%": f"0.02%, because 1 {NO_LEADER}"}),
         ("p99<1ms,errors<1%", 1, {}),
-        ("errors<1%,rate>5000", 1250, {"errors<1%": "20%", "rate>5000": "5,000/s"}),
+        (
+            "errors<1%,rate>5000",
+            1250,
+            {"errors<1%": f"20%, because 1,250 {NO_LEADER}", "rate>5000": "5,000/s"},
+        ),
     ],
 )
 def test_absolute_objectives(text: str, failed: int, missed: dict[str, str]) -> None:
@@ -259,24 +264,43 @@ def test_the_interval_covers_the_truth(count: int, paired: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "kind", "slo", "verdict"),
+    ("old", "new", "slo", "verdict"),
     [
-        (0, 1, "no leader", "p50<+10%", "regressed"),
-        (0, 41, "no leader", "", "regressed"),
-        (0, 41, "no leader", "p50<1s", "failed"),
-        (0, 41, "no leader", "p50<+10%,errors<5%", "passed"),
-        (9, 0, "no leader", "p50<+10%", "passed"),
-        (9, 9, "no leader", "p50<+10%", "passed"),
-        (9, 1, "timed out", "p50<+10%", "regressed"),
-        (9, 11, "no leader", "p50<+10%", "inconclusive"),
-        (9, 41, "no leader", "p50<+10%", "regressed"),
+        (0, 0, "", None),
+        (0, 1, "", "failed"),
+        (1, 0, "", "failed"),
+        (0, 1, "p50<1s", "failed"),
+        (0, 1, "p50<+10%", "failed"),
+        (9, 9, "p50<+10%", "failed"),
+        (90, 0, "p50<+10%", "inconclusive"),
+        (90, 0, "p50<+10%,errors<1%", "inconclusive"),
+        (35, 35, "p50<+10%,errors<1%", "passed"),
+        (35, 36, "p50<+10%,errors<1%", "failed"),
+        (36, 35, "p50<+10%,put:errors<1%", "inconclusive"),
+        (35, 35, "p50<+10%,put:errors<1%", "passed"),
     ],
 )
-def test_errors_are_compared_with_those_of_the_baseline(
-    old: int, new: int, kind: str, slo: str, verdict: str
-) -> None:
-    a, b = measurement([100] * 500, old), measurement([100] * 500, new, kind)
+def test_errors_have_a_default_objective(old: int, new: int, slo: str, verdict: str | None) -> None:
+    a, b = measurement([100] * 500, old), measurement([100] * 500, new)
     assert load_test(slo, a=[*STEADY, a], b=[*STEADY, b]).verdict == verdict
+
+
+@pytest.mark.parametrize(
+    ("slo", "missed"),
+    [
+        ("", ["watch:errors<=0%"]),
+        ("put:errors<5%", ["watch:errors<=0%"]),
+        ("errors<1%", ["watch:errors<1%"]),
+        ("errors<5%", []),
+        ("errors<1%,watch:errors<5%", []),
+    ],
+)
+def test_the_errors_of_watches_are_bounded_too(slo: str, missed: list[str]) -> None:
+    workload = replace(PUT, watchers=read_workload("watch").watchers)
+    measured = measurement([100] * 500)
+    measured.operations["watch"] = measurement([100] * 500, 10).operations["put"]
+    checks = load_test(slo, workload, a=[measured]).checks
+    assert [check.objective for check in checks if check.verdict != "passed"] == missed
 
 
 def test_a_baseline_need_not_meet_the_absolute_objectives() -> None:
