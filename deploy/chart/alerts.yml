@@ -254,7 +254,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The archiver of {{ $labels.job }} can't take snapshots."
-          runbook_url: docs/guides/troubleshooting.md#the-archivers-snapshots-fail
+          runbook_url: docs/guides/troubleshooting.md#the-archiver-takes-no-snapshots
 
       - alert: KvnodeArchiveLostFiles
         expr: increase(kvnode_archive_losses_total[1h]) > 0
