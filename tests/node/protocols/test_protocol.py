@@ -171,7 +171,7 @@ def test_hello_reports_the_batch_size_limit(binding: Binding) -> None:
 
 def batch_of(size: int) -> bytes:
     """Returns a PutBatch of exactly `size` bytes."""
-    count = size // 1_000_000
+    count = size // 900_000 - 1
     puts = [rpcpb.PutRequest(key=b"%04d" % n, value=bytes(900_000)) for n in range(count)]
     batch = kvnodepb.PutBatch(puts=puts)
     left = size - batch.ByteSize()
