@@ -73,6 +73,21 @@ class Driver:
         for _ in range(BATCH_PUTS):
             self.put(member)
 
+    def swap(self, member: int) -> None:
+        """Sends a compare-and-swap that succeeds, and would otherwise read the key."""
+        key = self._random.choice(self._keys)
+        txn = messages.txn_request(
+            compare=[messages.compare(key, "mod", ">", 0)],
+            success=[messages.op_put(messages.put_request(key, VALUE))],
+            failure=[messages.op_range(messages.range_request(key))],
+        )
+        self._grpc[member].call("KV/Txn", txn)
+        self._expected_events += 1
+
+    def swap_many(self, member: int) -> None:
+        for _ in range(BATCH_PUTS):
+            self.swap(member)
+
     def fan_out(self, member: int) -> None:
         self._grpc[member].call("KV/Put", messages.put_request(POPULAR, VALUE))
         self._expected_events += WATCHES
@@ -140,6 +155,8 @@ WORKLOADS = {
     "put": Workload("a single put", Driver.put, 30),
     "read": Workload("a single linearizable read", Driver.read, 30),
     "puts": Workload(f"one of {BATCH_PUTS} concurrent puts", Driver.put_many, 6, BATCH_PUTS),
+    "swap": Workload("one of a client's first compare-and-swaps", Driver.swap, 30),
+    "swaps": Workload(f"one of {BATCH_PUTS} concurrent ones", Driver.swap_many, 6, BATCH_PUTS),
     "fanout": Workload("a watch event", Driver.fan_out, 6, MEMBERS * WATCHES),
     "list": Workload(f"a page of {PAGE_KEYS} keys", Driver.list_page, 6),
     "list_large": Workload("a listed key with a value of 5 kB", Driver.list_large, 3, PAGE_KEYS),
