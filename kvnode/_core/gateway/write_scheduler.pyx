@@ -205,10 +205,12 @@ cdef class WriteScheduler:
     ) noexcept:
         """Returns whether a write may have a large response, or exceed a memory limit."""
         if write.returns_values:
-            # A compare-and-swap returns one value at most. Its estimate would add a lookup to the
-            # most frequent kind of transaction, so a client with small responses gets none.
-            is_single_value = shape.values == 1 and shape.large_ops == 0
-            return not is_single_value or client.estimate > self.accounts.limits.small
+            if shape.values > 1 or shape.large_ops:
+                return True
+            # This is typically a compare-and-swap, which an estimate would slow down. Its one value
+            # can only be a danger beside many others, and if its client's responses are large.
+            is_alone = self.proposer.open_bytes() == 0 and self.accounts.for_gateway() == GO
+            return not is_alone and client.estimate > self.accounts.limits.small
         if self.delete_bytes_max == 0:
             return False
         return write.kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE) or shape.large_ops != 0
