@@ -4,10 +4,10 @@ A second SIGTERM makes programs such as Terraform abort at once. But a signal do
 else it was sent. So two idle processes serve as *witnesses*: one in kvnode's process group, and one
 outside it. Whoever got the signal within a moment shows where it was sent:
 
-    the witness outside     to each process, as by systemd      nothing is forwarded
+    both witnesses          to each process, as by systemd      nothing is forwarded
     the one in the group    to the group, as by Ctrl-C          it is forwarded to the command's
                                                                 group, if that is another one
-    neither                 to kvnode alone                     it is forwarded to the command
+    not that one            to kvnode alone                     it is forwarded to the command
 
 Equal signals within that moment count as one. `timeout` sends one to kvnode and one to the group.
 """
@@ -84,8 +84,8 @@ class SignalRelay:
         for pipe in self.pipes:
             for number in _read_signals(pipe):
                 self._seen_at[pipe, number] = time.monotonic()
-                if number in STOP_REQUESTS:
-                    is_to_each = pipe == self._outside
+                if number in STOP_REQUESTS and (self._in_group, number) in self._seen_at:
+                    is_to_each = (self._outside, number) in self._seen_at
                     reached = descendant_pids() if is_to_each else _members_of({os.getpgrp()})
                     self._note_stop_request(reached, number)
 
@@ -98,7 +98,7 @@ class SignalRelay:
             seen_by = {
                 pipe for pipe in self.pipes if self._seen_at.pop((pipe, number), -math.inf) > since
             }
-            if self._outside in seen_by:
+            if seen_by == set(self.pipes):
                 continue
             missed = targets
             if self._in_group in seen_by:

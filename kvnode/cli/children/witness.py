@@ -6,12 +6,14 @@ python -m kvnode.cli.children.witness [COMMAND...]
 from __future__ import annotations
 
 import os
+import signal
 import sys
 
 from kvnode.cli.children.signal_relay import become_witness
 
 
 def main() -> None:
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # It ends quietly if kvnode has ended first.
     output = sys.stdout.fileno()
     become_witness(output, "signal_witness", sys.argv[1:])
     os.write(output, b"\0")  # It is ready.

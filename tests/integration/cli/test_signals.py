@@ -40,9 +40,13 @@ IN_SCRIPT = "sh", "-c", '"$@"; echo after', "sh", *DIRECT
 WRAPPERS = {"lock": "lock signals", "watch": "watch /s/a --rev=1", "exec": "exec --prefix=/s/"}
 
 
+def children_of(pid: int) -> list[int]:
+    output = subprocess.run(["pgrep", "-P", str(pid)], capture_output=True).stdout
+    return [int(child) for child in output.split()]
+
+
 def tree_of(pid: int) -> list[int]:
-    children = subprocess.run(["pgrep", "-P", str(pid)], capture_output=True).stdout.split()
-    return [pid, *(member for child in children for member in tree_of(int(child)))]
+    return [pid, *(member for child in children_of(pid) for member in tree_of(child))]
 
 
 def to_each_process(pid: int, number: int) -> None:
@@ -58,6 +62,12 @@ def to_those_named_kvnode(pid: int, number: int) -> None:
     for member, line in list(command_lines.items())[:-1]:
         if b"kvnode" in line.replace(os.fsencode(sys.prefix), b""):
             os.kill(member, number)
+
+
+def to_kvnode_and_its_children(pid: int, number: int) -> None:
+    """As `kill $(pgrep -P $pid) $pid` does."""
+    for member in [*children_of(pid), pid]:
+        os.kill(member, number)
 
 
 def to_kvnode_last(pid: int, number: int) -> None:
@@ -121,6 +131,7 @@ def received(process: subprocess.Popen[str]) -> list[int]:
         pytest.param(os.killpg, signal.SIGUSR1, DIRECT, id="user signal"),
         pytest.param(to_each_process, signal.SIGTERM, DIRECT, id="each"),
         pytest.param(to_those_named_kvnode, signal.SIGTERM, DIRECT, id="by name"),
+        pytest.param(to_kvnode_and_its_children, signal.SIGTERM, DIRECT, id="children"),
         pytest.param(os.killpg, signal.SIGTERM, IN_OWN_GROUP, id="group, which it has left"),
         pytest.param(as_timeout_does, signal.SIGTERM, IN_OWN_GROUP, id="kvnode and group"),
         pytest.param(to_each_process, signal.SIGTERM, IN_OWN_GROUP, id="each, in two groups"),
