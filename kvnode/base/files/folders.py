@@ -21,7 +21,6 @@ _REMOTE = r"""(?ix)
     | (s3|gs|az|https?)?// | \\\\   # s3//bucket, //server/share
     | [^/]*\.(amazonaws\.com|googleapis\.com|windows\.net|cloudflarestorage\.com)(/|$)
 """
-_FILE_OF_HOST = r"(?=.*:\d)[^/@]*\.\w+"  # named after an endpoint, as in 127.0.0.1:2379.db
 
 
 class UnexpandedPathError(ArgumentError, ValueError):
@@ -54,7 +53,7 @@ def require_local(path: str, alternative: str) -> None:
         raise ArgumentError(
             "- does not stand for standard output here: give a path. For that very name, write ./-"
         )
-    if re.match(_REMOTE, re.sub(_TIME_OF_DAY, "", path)) and not re.fullmatch(_FILE_OF_HOST, path):
+    if re.match(_REMOTE, re.sub(_TIME_OF_DAY, "", path)):
         raise ArgumentError(
             f"{hide_passwords(path)} looks remote: {alternative}. For a local path, begin with ./ "
             "or a single /"

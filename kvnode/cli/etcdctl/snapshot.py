@@ -6,6 +6,7 @@ etcd 3.5, 3.6 and 3.7.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -56,6 +57,9 @@ FOUNDING_CONFIGMAP = Flag(
     metavar="NAME",
 )
 
+# As in 127.0.0.1:2379.db. Its colon precedes a port, whereas nas:2027-01-09.db looks remote.
+_NAMED_AFTER_ENDPOINT = r"(?=.*:(\d{1,5}\.|2379\D))[^/@]*\.\w+"
+
 
 def restore_flags(bump: int | None, bump_text: str = "") -> tuple[Flag, ...]:
     """Returns the flags of a restore, with this default for --bump-revision, or a text for it."""
@@ -95,11 +99,14 @@ def save(args: Args) -> None:
     verifies and expires them.
     """
     from kvnode.base.files.atomic_file import remove_leftovers
-    from kvnode.base.files.folders import require_local
+    from kvnode.base.files.folders import parse_output_path, require_local
     from kvnode.client.reads import snapshot_download
 
     (path,) = positional(args, 1, "snapshot save expects one argument <filename>")
-    require_local(path, "use `kvnode backup --archive` for a bucket")
+    if re.fullmatch(_NAMED_AFTER_ENDPOINT, path):
+        parse_output_path(path)
+    else:
+        require_local(path, "use `kvnode backup --archive` for a bucket")
     remove_leftovers(path)
     if args.data_dir:
         _save_stopped(args, path)

@@ -96,13 +96,20 @@ def test_other_paths_are_meant(path: str) -> None:
 @pytest.mark.parametrize(
     "name", ["127.0.0.1:2379.db", "[::1]:2379.db", "etcd-a:2379-2027-01-05T03:00.snap.db"]
 )
-def test_a_file_may_be_named_after_an_endpoint(name: str) -> None:
-    require_local(name, "")
+def test_only_a_snapshot_may_be_named_after_an_endpoint(name: str, capsys) -> None:
+    assert run(["snapshot", "save", name, "--salvage"]) == 128
+    assert "--salvage requires" in capsys.readouterr().err
+    with pytest.raises(ArgumentError, match="looks remote"):
+        require_local(name, "")
 
 
 @pytest.mark.parametrize(
-    "name", ["127.0.0.1:2379", "127.0.0.1:2379/a.db", "http://a:2379.db", "ann@host:2027.db"]
+    "name",
+    [
+        *("127.0.0.1:2379", "127.0.0.1:2379/a.db", "http://a:2379.db", "ann@host:2027.db"),
+        *("nas:2027-01-09.db", "10.0.0.5:20270109.db"),
+    ],
 )
-def test_an_endpoint_is_no_file(name: str) -> None:
-    with pytest.raises(ArgumentError, match="looks remote"):
-        require_local(name, "")
+def test_a_remote_path_is_no_snapshot(name: str, capsys) -> None:
+    assert run(["snapshot", "save", name, "--salvage"]) != 0
+    assert "looks remote" in capsys.readouterr().err
