@@ -1,7 +1,7 @@
 # distutils: language = c++
 """The memory that a gateway holds for each client. See memory_accounts.pyx."""
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libcpp cimport bool as cpp_bool
 from libcpp.list cimport list as linked_list
 from libcpp.vector cimport vector
@@ -56,16 +56,16 @@ cdef struct Pools:
 
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
-    uint8_t writer  # the number of its ResponseWriter
+    uint16_t writer  # the number of its ResponseWriter
     uint8_t kind  # of a native request
     uint8_t wait_reason  # the last WaitReason that delayed a write
-    cpp_bool has_response_room  # the write's large response was admitted before it was proposed
     uint32_t account
     uint32_t conn  # the writer defines the meaning of conn, generation and id
     uint32_t generation
     uint32_t id
     uint32_t size  # of the request, in bytes
-    uint32_t expected  # the estimated size of the response; set by start_write
+    uint32_t expected  # the size of its client's recent responses; set by start_write
+    uint32_t reserved  # what the gateway has reserved for a write's response; set by start_write
     uint32_t user  # as recorded in the Raft log; 0 is anonymous
     uint64_t arrived_us  # monotonic; 0 if SlowRequests must ignore it
 
@@ -87,6 +87,7 @@ cdef struct WriteEstimate:
     vector[WriteSize] scans  # the size so far of each scan in that Txn, depth first
     vector[uint8_t] next_key  # of the last of those; empty if it is complete
     uint64_t keys_left  # until that one reaches its limit
+    uint64_t largest  # the most that one of its keys has added to the response
 
 # A request that waits for memory, or for its client's turn.
 cdef struct WaitingRequest:
@@ -170,6 +171,9 @@ cdef class MemoryAccounts:
     cdef bint whole_waits  # a whole response waits, because the others take its room
     cdef int64_t ceiling  # for unsent responses; it rises above their pool if they stall
     cdef int stalled_ticks  # since a large response was admitted
+    cdef int64_t reserved_bytes  # for the responses of the open writes
+    cdef bint reservation_waits  # a write waits for those to end, and no other may overtake it
+    cdef int64_t unreserved_ticks  # since the last such reservation
 
     cpdef int maybe_measure(self) except -1
     cdef bint can_reserve(self, int64_t n) noexcept nogil
@@ -255,7 +259,8 @@ cdef class MemoryAccounts:
 
     cdef bint admit_response(self, const Account *account, uint64_t size) noexcept nogil
     cdef bint admit_whole(self, const Account *account, uint64_t size) noexcept nogil
-    cdef bint admit_write_response(self, const Account *account, uint64_t size) noexcept nogil
+    cdef bint has_spare_room(self, uint64_t size) noexcept nogil
+    cdef bint admit_write_response(self, uint64_t size) noexcept nogil
     cdef void move_ceiling(self) noexcept nogil
 
     cdef WaitingRequest *add_waiting(
@@ -266,7 +271,9 @@ cdef class MemoryAccounts:
     cdef int put_back(self, Account *account) except -1
 
     cdef bint may_start_write(self, const Account *account, bint returns_values) noexcept nogil
-    cdef void start_write(self, RequestHandle *ref, bint returns_values) noexcept nogil
+    cdef void start_write(
+        self, RequestHandle *ref, bint returns_values, uint32_t reserved
+    ) noexcept nogil
     cdef void end_write(self, const RequestHandle *ref, size_t response) noexcept nogil
 
 

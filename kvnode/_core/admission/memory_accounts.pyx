@@ -18,8 +18,8 @@ asking is refused. With the default limits:
   (`wait_if_congested`). It is *full* at 640 MiB. Clients above an equal share then get no more
   output.
 - Large responses wait while 160 MiB are unsent (`admit_response`). One that is sent only when it is
-  *whole* gets all its memory at once (`admit_whole`). A write waits for its response's room before
-  it is proposed (`admit_write_response`).
+  *whole* gets all its memory at once (`admit_whole`). A write reserves that memory before it is
+  proposed (`admit_write_response`).
 
 Two more states are set from outside. The gateway is *overloaded* while too many requests are in
 execution, which counts as tight. It is *exhausted* while the measured size of the process is at the
@@ -46,6 +46,7 @@ from kvnode._core.shared.work cimport CLIENT_WORK, WORK_PYTHON
 from kvnode._core.shared import metrics, refusals
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_of, grantor_of
+from kvnode.base.limits import RESPONSE_BYTES_MAX
 from kvnode.base.system.open_files import has_room_for_client
 from kvnode.base.connections.source_address import address_of, host_of, source_of
 
@@ -65,6 +66,7 @@ cdef enum:
     UNKNOWN_MESSAGE_BYTES = 4 << 20  # the default limit of a JSON body
 
 cdef WaitingRequest EMPTY
+cdef int64_t response_bytes_max = RESPONSE_BYTES_MAX
 
 
 cdef tuple client_of(Account *account, uint32_t user):
@@ -87,10 +89,18 @@ cdef inline int64_t unread_bytes(const Account *account, Output output) noexcept
     return account.out_bytes - excess
 
 
+cdef inline int64_t unsent_bytes(MemoryAccounts accounts) noexcept nogil:
+    return accounts.out_bytes + accounts.buffered_bytes
+
+
+cdef inline int64_t reservations_max(MemoryAccounts accounts) noexcept nogil:
+    """Returns what the open writes may reserve. The applier may build their responses at once."""
+    return min(accounts.pools.responses, response_bytes_max)
+
+
 cdef inline bint admit_to_pool(MemoryAccounts accounts) noexcept nogil:
     """Returns whether the unsent responses of all clients leave room for another large one."""
-    cdef int64_t unsent = accounts.out_bytes + accounts.buffered_bytes
-    if unsent >= max(accounts.pools.responses, accounts.ceiling):
+    if unsent_bytes(accounts) >= max(accounts.pools.responses, accounts.ceiling):
         return False
     accounts.stalled_ticks = 0
     return True
@@ -212,6 +222,7 @@ cdef class MemoryAccounts:
             [holder.message_bytes for holder in self.holders if holder.admitted]
         )
         assert 0 <= self.whole_bytes <= self.out_bytes
+        assert self.reserved_bytes == 0 or any([account.write_bytes for account in self.table])
         assert self.holders.issuperset(self.paused), "a closed connection is paused"
 
     def connection_labels(self) -> list:
@@ -394,23 +405,34 @@ cdef class MemoryAccounts:
             self.whole_waits |= not self.can_reserve(size)
         return not self.whole_waits and self.admit_response(account, size)
 
-    cdef bint admit_write_response(self, const Account *account, uint64_t size) noexcept nogil:
-        """The same for the large response of a write, which is whole on every port.
+    cdef bint has_spare_room(self, uint64_t size) noexcept nogil:
+        """Whether a write can reserve this much for its response without delaying anybody."""
+        if self.reservation_waits or self.for_gateway() != GO:
+            return False
+        return unsent_bytes(self) + self.reserved_bytes + <int64_t> size <= reservations_max(self)
 
-        It takes its memory only when the write has run. But the scheduler limits the responses of
-        the open writes to one more pool (gateway/write_scheduler), and `can_reserve` leaves that
-        much free. `may_start_write` checks the client's own output.
+    cdef bint admit_write_response(self, uint64_t size) noexcept nogil:
+        """Returns whether a write may reserve memory for a large response, and be proposed now.
+
+        That response is whole on every port. So beyond the pool for responses, it must fit, as in
+        `admit_whole`. But gRPC clients that never read may keep that room for ever. So it is also
+        admitted once no write has been for long enough, by the same measure as in `admit_next`.
         """
-        if account.number == NODE_ACCOUNT:
+        if self.reserved_bytes:  # a sole write always passes this check
+            self.reservation_waits |= self.reserved_bytes + <int64_t> size > reservations_max(self)
+            if self.reservation_waits:
+                return False
+        if <int64_t> size <= self.unreserved_ticks * self.pools.overdraft // OVERDRAFT_TICKS:
             return True
-        cdef bint is_pool_used = self.out_bytes + self.buffered_bytes >= self.pools.responses
+        cdef bint is_pool_used = unsent_bytes(self) + self.reserved_bytes >= self.pools.responses
         if is_pool_used and not self.can_reserve(size):
             return False
         return admit_to_pool(self)
 
     cdef bint can_reserve(self, int64_t n) noexcept nogil:
-        """Whether n more bytes fit, even if all admitted requests arrive."""
-        return self.held_bytes() + self.upload_bytes + n <= self.pools.reservable
+        """Whether n more bytes fit, even if all admitted requests and their responses arrive."""
+        cdef int64_t promised = self.upload_bytes + self.reserved_bytes
+        return self.held_bytes() + promised + n <= self.pools.reservable
 
     cdef void move_ceiling(self) noexcept nogil:
         """Makes a little room if responses have stalled, because their clients may never read.
@@ -428,7 +450,7 @@ cdef class MemoryAccounts:
         self.stalled_ticks += 1
         if self.stalled_ticks >= STALLED_TICKS:
             self.stalled_ticks = 0
-            self.ceiling = self.out_bytes + self.buffered_bytes + step
+            self.ceiling = unsent_bytes(self) + step
 
     # --- connections that wait ------------------------------------------------------------------
 
@@ -523,6 +545,7 @@ cdef class MemoryAccounts:
         Returns whether connections are still paused. While they are, call it every 10 ms.
         """
         self.move_ceiling()
+        self.unreserved_ticks += 1
         self.idle_ticks = self.idle_ticks + 1 if self.paused and not self.overloaded else 0
         if self.for_gateway() == GO:
             # These are not admitted, and ask again. Otherwise each lull would admit more of them.
@@ -570,6 +593,7 @@ cdef class MemoryAccounts:
         Pass each of them to `put_back`.
         """
         self.turn += 1
+        self.reservation_waits = False  # a write that still waits sets it again
         taken.swap(self.backlogged)
 
     cdef int put_back(self, Account *account) except -1:
@@ -595,9 +619,18 @@ cdef class MemoryAccounts:
         cdef int64_t unread = unread_bytes(account, WRITE_VALUES) + account.expected
         return unread + account.estimate <= self.unread_max[<int> WRITE_VALUES]
 
-    cdef void start_write(self, RequestHandle *ref, bint returns_values) noexcept nogil:
-        """Counts a write, and reserves room for its response. `end_write` must follow."""
+    cdef void start_write(
+        self, RequestHandle *ref, bint returns_values, uint32_t reserved
+    ) noexcept nogil:
+        """Counts a write, and reserves room for its response. `end_write` must follow.
+
+        reserved: the bytes that `has_spare_room` or `admit_write_response` has allowed, or 0.
+        """
         cdef Account *account = self.of(ref)
+        ref.reserved = reserved
+        if reserved:
+            self.reserved_bytes += reserved
+            self.unreserved_ticks = 0
         ref.expected = 0
         if returns_values and account.number != NODE_ACCOUNT:
             ref.expected = <uint32_t> account.estimate
@@ -613,6 +646,7 @@ cdef class MemoryAccounts:
             # The estimate rises at once, but falls by only a quarter of the difference. Otherwise
             # one small response among large ones would let a whole burst start.
             account.estimate = max(size, account.estimate - (account.estimate - size) // 4)
+        self.reserved_bytes -= ref.reserved
         account.write_bytes -= ref.size
         self.unref(account)
 

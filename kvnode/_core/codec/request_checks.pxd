@@ -12,7 +12,7 @@ ctypedef struct RequestShape:
     size_t writes  # puts and deletes inside transactions and publications
     size_t scans  # compares, Ranges and deletes with a range_end; guards
     size_t large_ops  # Ranges and deletes with a range_end; deletes with prev_kv in a transaction
-    size_t values  # operations that return stored values
+    size_t values  # the most stored values that it returns; huge for a range without a limit
     size_t serializable  # Ranges inside transactions that allow stale data
     size_t linearizable  # all other Ranges there, and nested transactions
 

@@ -112,7 +112,7 @@ cdef class Dispatcher:
         cdef uint64_t pressure = disk_pressure_of(self.proposer.counters)
         if pressure and (pressure == PRESSURE_CRITICAL or may_add_data(kind, p, n, &self.arena)):
             return CODE_NO_SPACE
-        self.scheduler.submit(ref, kind, position, kv_slice(p, n), &shape)
+        self.scheduler.submit(ref, kind, position, kv_slice(p, n), &shape, self.max_request_bytes)
         return CODE_OK
 
     cdef Code take_range(

@@ -312,7 +312,7 @@ cdef class OpenWrites:
     ) except -1:
         """Ends a write and sends its response."""
         self.accounts.end_write(ref, n)
-        cdef bint has_room = ref.has_response_room or not self.accounts.above_share(n)
+        cdef bint has_room = ref.reserved != 0 or not self.accounts.above_share(n)
         cdef bint too_large = <int64_t> n > self.response_max or not has_room
         if too_large and code == CODE_OK and ref.account != NODE_ACCOUNT:
             # The write was executed, but its response is too large to hold.

@@ -22,7 +22,7 @@ cdef struct Write:
     int scans  # as `write_scheduler` counts them
     double deadline
     bint returns_values
-    uint64_t large_response_bytes  # as estimated; 0 if the response is small
+    uint32_t reserved_bytes  # for its response; 0 if that is small
 
 
 cdef class Proposer:

@@ -66,6 +66,7 @@ from kvnode._core.mvcc.key_index cimport (
     iter_next,
 )
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
+from kvnode._core.mvcc.ranges cimport has_filters, needs_sorting
 from kvnode._core.mvcc.records cimport Record, check_memory, read_head, required
 from kvnode._core.shared.codes cimport (
     CODE_DELETE_TOO_LARGE,
@@ -132,6 +133,7 @@ cdef struct Scan:
     bint deletes
     bint returns_values
     uint64_t keys_max  # the limit of a Range
+    bint picks_keys  # it sorts or filters, so its keys need not be the first ones
 
 
 cdef void start_message(Estimator *estimator, kv_slice body) noexcept:
@@ -165,6 +167,18 @@ cdef uint64_t measure_removal(
     return 0
 
 
+cdef uint64_t growth_of_picked(
+    WriteEstimate *estimate, const Scan *scan, uint64_t so_far, uint64_t key_bytes
+) noexcept:
+    """Returns what a key adds to the response of a Range that may return any `keys_max` keys.
+
+    That response is at most the sum of all keys, and at most `keys_max` times the largest.
+    """
+    estimate.largest = max(estimate.largest, key_bytes)
+    cdef uint64_t bound = min(scan.keys_max, <uint64_t>UINT32_MAX) * estimate.largest
+    return min(key_bytes, bound - so_far)
+
+
 cdef Status measure_key(
     const Estimator *estimator, const IndexIter *index_iter, const Scan *scan, WriteSize *size
 ) except STATUS_RAISED:
@@ -185,6 +199,8 @@ cdef Status measure_key(
         response_bytes = kv_bytes
     elif not scan.deletes:
         response_bytes = BYTES_PER_BARE_KEY + index_iter.key.n
+    if scan.picks_keys:
+        response_bytes = growth_of_picked(estimator.estimate, scan, size.response, response_bytes)
     size.response += response_bytes
     size.memory += event_copies * kv_bytes + RESPONSE_COPIES * response_bytes
     return STATUS_OK
@@ -219,7 +235,7 @@ cdef Status count_scans(Estimator *estimator, vector[Scan] &scans) except STATUS
     """Counts each scan into its item of `estimate.scans`. It resumes where the last step ended."""
     cdef WriteEstimate *estimate = estimator.estimate
     cdef size_t started
-    cdef kv_slice key
+    cdef const Scan *scan
     cdef Status rc = STATUS_OK
     while rc == STATUS_OK:
         started = estimate.scans.size()
@@ -227,10 +243,11 @@ cdef Status count_scans(Estimator *estimator, vector[Scan] &scans) except STATUS
         if not estimate.next_key.empty():
             rc = add_keys(estimator, &scans[started - 1], &estimate.scans[started - 1])
         elif started < scans.size():
-            key = scans[started].key
+            scan = &scans[started]
             estimate.scans.push_back(WriteSize(memory=0, response=0))
-            estimate.keys_left = scans[started].keys_max
-            estimate.next_key.assign(key.p, key.p + key.n)
+            estimate.keys_left = UINT64_MAX if scan.picks_keys else scan.keys_max
+            estimate.largest = 0
+            estimate.next_key.assign(scan.key.p, scan.key.p + scan.key.n)
         else:
             break
     return rc
@@ -246,7 +263,12 @@ cdef bint is_scan(const Estimator *estimator, const Op *op) noexcept:
 
 cdef Scan scan_of_put(const PutReq *put) noexcept:
     return Scan(
-        key=put.key, range_end=kv_slice(NULL, 0), deletes=False, returns_values=True, keys_max=1
+        key=put.key,
+        range_end=kv_slice(NULL, 0),
+        deletes=False,
+        returns_values=True,
+        keys_max=1,
+        picks_keys=False,
     )
 
 
@@ -257,6 +279,7 @@ cdef Scan scan_of_delete(const Estimator *estimator, const DeleteReq *delete) no
         deletes=True,
         returns_values=delete.prev_kv and estimator.has_response,
         keys_max=UINT64_MAX,
+        picks_keys=False,
     )
 
 
@@ -267,6 +290,7 @@ cdef Scan scan_of_range(const RangeReq *request) noexcept:
         deletes=False,
         returns_values=not request.keys_only,
         keys_max=<uint64_t>request.limit if request.limit > 0 else UINT64_MAX,
+        picks_keys=needs_sorting(request) or has_filters(request),
     )
 
 

@@ -11,7 +11,6 @@ from kvnode._core.admission.memory_accounts cimport (
     SessionPosition,
     WaitReason,
     WaitingRequest,
-    WriteSize,
 )
 from kvnode._core.bytes.buf cimport kv_arena, kv_slice
 from kvnode._core.codec.request_checks cimport RequestShape
@@ -53,10 +52,8 @@ cdef class WriteScheduler:
         const SessionPosition *position,
         kv_slice body,
         const RequestShape *shape,
+        uint64_t value_bytes_max,
     ) except -1
-    cdef bint needs_estimate(
-        self, const Account *client, const Write *write, const RequestShape *shape
-    ) noexcept
     cdef WaitReason why_wait(
         self, const Write *write, bint is_first, bint needs_estimate, double hold_until
     ) noexcept
@@ -72,5 +69,4 @@ cdef class WriteScheduler:
     ) except -1
     cdef bint release_request(self, WaitingRequest *waiting, int queue) except -1
     cdef Status charge_estimate(self, WaitingRequest *waiting, Code *code) except STATUS_RAISED
-    cdef uint64_t scans_for(self, WriteSize size) noexcept
     cdef Status continue_estimate(self, WaitingRequest *waiting, Code *code) except STATUS_RAISED

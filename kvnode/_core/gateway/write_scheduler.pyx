@@ -19,13 +19,12 @@ Invariants:
      expensive requests.
   4. Under a memory limit, a delete that can't fit is refused. Other deletes, and revokes, count as
      scans by their share of the memory. So those that reach the Raft log together fit together.
-  5. Likewise, a write with a large response counts as scans by its share of the memory for unsent
-     responses. Like a large read, it also waits while too many responses are unsent.
+  5. A write that may have a large response reserves memory for it before it is proposed.
   6. For 4 and 5, a write waits for its estimate (write_estimates.pyx). That work counts towards its
      client's share of a turn.
 """
 
-from libc.stdint cimport int64_t, uint8_t
+from libc.stdint cimport UINT32_MAX, int64_t, uint8_t
 from libcpp cimport bool as cpp_bool
 from libcpp.algorithm cimport stable_sort
 
@@ -62,7 +61,7 @@ from kvnode._core.shared.work cimport (
 from kvnode._core.storage.store cimport STATUS_OK, STATUS_PAUSED
 from kvnode._core.watch.watch_hub cimport WatchHub
 
-from kvnode.base.limits import OPEN_SCANS_MAX, RESPONSE_BYTES_MAX, SESSION_WINDOW
+from kvnode.base.limits import OPEN_SCANS_MAX, SESSION_WINDOW
 
 
 cdef enum:
@@ -75,7 +74,6 @@ cdef enum:
 
 # The rest of the gateway's deduplication window is for requests from Python, which can't wait here.
 cdef uint64_t OWN_WINDOW_USED_MAX = SESSION_WINDOW * 3 // 4
-cdef int64_t response_bytes_max = RESPONSE_BYTES_MAX
 
 
 cdef inline bint passes_window(
@@ -103,11 +101,6 @@ cdef inline bint is_its_turn(
     if others_wait and client.waiting_count == 0:
         return False
     return client.write_bytes * sharers < window
-
-
-cdef inline uint64_t large_response_bytes(MemoryAccounts accounts, WriteSize size) noexcept:
-    """Returns the size of a write's response, or 0 if it is so small that it never waits."""
-    return size.response if <int64_t> size.response > accounts.limits.small else 0
 
 
 cdef cpp_bool has_waited_longer(Account *a, Account *b) noexcept nogil:
@@ -164,8 +157,12 @@ cdef class WriteScheduler:
         const SessionPosition *position,
         kv_slice body,
         const RequestShape *shape,
+        uint64_t value_bytes_max,
     ) except -1:
-        """Proposes a valid write, or copies it into its client's queue."""
+        """Proposes a valid write, or copies it into its client's queue.
+
+        value_bytes_max: the size of the largest key with its value that a request can store.
+        """
         cdef Account *client = self.accounts.of(ref)
         cdef Write write = Write(
             ref=ref,
@@ -175,12 +172,24 @@ cdef class WriteScheduler:
             scans=min(shape.scans, <size_t> self.scans_max),
             deadline=self.deadlines.current(),
             returns_values=shape.values != 0 and kind != KIND_TXN_BATCH,
-            large_response_bytes=0,
+            reserved_bytes=0,
         )
         # A publication or a batch of Txns enters the Raft log even if it writes nothing.
         if may_only_read(kind) and shape.writes == 0:
             write.scans = self.scans_max  # any reader may send it, so only one is open at a time
-        cdef bint needs_estimate = self.needs_estimate(client, &write, shape)
+        cdef bint may_be_large = (
+            kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE) or shape.large_ops != 0
+        )
+        cdef bint needs_estimate = self.delete_bytes_max != 0 and may_be_large
+        cdef uint64_t worst_case
+        if write.returns_values and not needs_estimate:
+            # An estimate would slow down a compare-and-swap. While there is memory to spare, it is
+            # cheaper to reserve the most that the write can return.
+            worst_case = min(shape.values, <size_t> UINT32_MAX) * value_bytes_max
+            if self.accounts.has_spare_room(worst_case):
+                write.reserved_bytes = worst_case
+            else:
+                needs_estimate = True
         # A native client (`is_ordered`) sends writes without awaiting the earlier ones. With two
         # queues, its put could overtake its own transaction, so all its writes share one.
         cdef bint may_pass = not write.returns_values and not client.is_ordered
@@ -194,26 +203,11 @@ cdef class WriteScheduler:
         waiting.scans = write.scans
         waiting.deadline = write.deadline
         waiting.turn = self.accounts.turn
-        waiting.needs_estimate = needs_estimate
+        waiting.needs_estimate = needs_estimate or write.returns_values
         if position != NULL:
             waiting.position = position[0]
         self.record_wait(waiting, reason)
         return 0
-
-    cdef bint needs_estimate(
-        self, const Account *client, const Write *write, const RequestShape *shape
-    ) noexcept:
-        """Returns whether a write may have a large response, or exceed a memory limit."""
-        if write.returns_values:
-            if shape.values > 1 or shape.large_ops:
-                return True
-            # This is typically a compare-and-swap, which an estimate would slow down. Its one value
-            # can only be a danger beside many others, and if its client's responses are large.
-            is_alone = self.proposer.open_bytes() == 0 and self.accounts.for_gateway() == GO
-            return not is_alone and client.estimate > self.accounts.limits.small
-        if self.delete_bytes_max == 0:
-            return False
-        return write.kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE) or shape.large_ops != 0
 
     cdef WaitReason why_wait(
         self, const Write *write, bint is_first, bint needs_estimate, double hold_until
@@ -237,9 +231,8 @@ cdef class WriteScheduler:
             return WAIT_WRITE_WINDOW
         if not self.accounts.may_start_write(client, write.returns_values):
             return WAIT_UNREAD_OUTPUT
-        if write.large_response_bytes:
-            if not self.accounts.admit_write_response(client, write.large_response_bytes):
-                return WAIT_UNREAD_OUTPUT
+        if write.reserved_bytes and not self.accounts.admit_write_response(write.reserved_bytes):
+            return WAIT_UNREAD_OUTPUT
         # If another write already waits for the open scans to end, this one must not overtake it.
         if write.scans:
             if self.scans_wait:
@@ -387,6 +380,7 @@ cdef class WriteScheduler:
         # hold gets only one more timeout: 7 + 7 s, less a margin of 3
         # (docs/concepts/failed-writes.md).
         cdef double hold_until = min(deadline, waiting.deadline + self.deadlines.timeout)
+        cdef int64_t response_bytes = waiting.estimate.size.response
         cdef Write write = Write(
             ref=&waiting.ref,
             kind=waiting.kind,
@@ -395,7 +389,7 @@ cdef class WriteScheduler:
             scans=waiting.scans,
             deadline=deadline,
             returns_values=waiting.returns_values,
-            large_response_bytes=large_response_bytes(self.accounts, waiting.estimate.size),
+            reserved_bytes=response_bytes if response_bytes > self.accounts.limits.small else 0,
         )
         cdef WaitReason reason = self.why_wait(
             &write, is_first=True, needs_estimate=waiting.needs_estimate, hold_until=hold_until
@@ -420,21 +414,15 @@ cdef class WriteScheduler:
         self.accounts.charge_work(&waiting.ref, work_done() - before, work_clock() - started)
         if rc != STATUS_OK or code[0] != CODE_OK:
             return rc
-        cdef uint64_t scans = waiting.scans + self.scans_for(waiting.estimate.size)
-        waiting.scans = min(scans, <uint64_t> self.scans_max)
         waiting.needs_estimate = False
+        if self.delete_bytes_max == 0:
+            return STATUS_OK
+        cdef uint64_t memory = waiting.estimate.size.memory
+        cdef uint64_t scans_max = self.scans_max
+        # A delete that needs all of `parallel_deletes` counts as all scans, so it runs alone.
+        cdef uint64_t scans_for_memory = memory * scans_max // self.accounts.budget.parallel_deletes
+        waiting.scans = min(waiting.scans + scans_for_memory, scans_max)
         return STATUS_OK
-
-    cdef uint64_t scans_for(self, WriteSize size) noexcept:
-        """Returns a write's share of the memory in scans. With all of them, it runs alone."""
-        cdef uint64_t for_memory = 0, for_response = 0
-        # The applier builds the responses of all open writes at once, and has a limit for that.
-        cdef uint64_t room = min(self.accounts.pools.responses, response_bytes_max)
-        if self.delete_bytes_max:
-            for_memory = size.memory * self.scans_max // self.accounts.budget.parallel_deletes
-        if large_response_bytes(self.accounts, size):
-            for_response = 1 + size.response * self.scans_max // room
-        return max(for_memory, for_response)
 
     cdef Status continue_estimate(self, WaitingRequest *waiting, Code *code) except STATUS_RAISED:
         """Runs one step of `estimate_step`. A user without permission learns nothing from it."""

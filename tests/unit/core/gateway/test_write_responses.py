@@ -21,6 +21,8 @@ LARGE = {
     "a range": (Txn(success=(MARK, Range(b"v", b"w"))), 4),
     "single keys": (Txn(success=(MARK, *map(Range, KEYS))), 4),
     "a nested range": (Txn(success=(MARK, Txn(failure=(Range(b"v", b"w"),)))), 4),
+    "the last keys": (Txn(success=(MARK, Range(b"u", b"w", limit=4, order=2))), 4),
+    "the newest keys": (Txn(success=(MARK, Range(b"u", b"w", limit=4, min_mod=6))), 4),
     "one key": (Txn(success=(MARK, Range(b"v0"))), 1),
     "prev_kv of a put": (Put(b"v0", prev_kv=True), 1),
     "prev_kv of a delete": (Delete(b"v", b"w", prev_kv=True), 4),
@@ -29,7 +31,9 @@ LARGE = {
 
 @pytest.fixture
 def member() -> OneMember:
-    made = OneMember(accounts=MemoryAccounts(BUDGET))
+    made = OneMember(accounts=MemoryAccounts(BUDGET), max_request_bytes=len(VALUE) + 100)
+    for number in range(4):
+        assert made.call("KV/Put", Put(b"u%d" % number).encode()).status == 0
     for key in KEYS:
         assert made.call("KV/Put", Put(key, VALUE).encode()).status == 0
     return made
@@ -68,16 +72,35 @@ def test_small_responses_of_new_clients_pass_large_ones(member: OneMember) -> No
     assert {call.status for call in swaps} == {0} and large[-1].status is None
 
 
-def test_a_write_waits_while_clients_leave_their_responses_unread(member: OneMember) -> None:
+def test_small_responses_of_a_client_say_nothing_about_its_next_ones(member: OneMember) -> None:
+    client = Pair(member.http2)
+    for write in [SWAP] * 40, [LARGE["one key"][0]] * 40:
+        for request in write:
+            client.send(client.open("/etcdserverpb.KV/Txn"), message(request.encode()), end=True)
+        client.run()
+        proposed = count_proposed(member)
+        member.run()
+    assert 0 < proposed * len(VALUE) <= POOL_BYTES
+
+
+def test_clients_that_never_read_delay_large_responses_but_cannot_stop_them(
+    member: OneMember,
+) -> None:
     write, _ = LARGE["a range"]
-    clients = [Pair(member.http2) for _ in range(40)]
+    clients = [Pair(member.http2, ack_data=False) for _ in range(40)]
     for client in clients:
         client.send(client.open("/etcdserverpb.KV/Txn"), message(write.encode()), end=True)
         client.run()
     accounts = member.sinks.accounts
-    for _ in range(1000):
-        accounts.tick()
-        member.turn()
+
+    def wait(ticks: int) -> None:
+        for _ in range(ticks):
+            accounts.tick()
+            member.turn()
+
+    wait(1000)
     assert POOL_BYTES < accounts.out_bytes <= BUDGET.pools(0)["full"]
-    assert member.machine.revision < len(KEYS) + len(clients)
     assert member.call("KV/Txn", SWAP.encode()).status == 0
+    call = start(member, LARGE["one key"][0])
+    wait(200)
+    assert call.status == 0

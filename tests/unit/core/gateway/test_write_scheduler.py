@@ -42,7 +42,7 @@ def branches(success: int, failure: int) -> Txn:
         (MIB, 0, [branches(OPEN_SCANS_MAX - 2, 9), *[scans(1)] * 2], [None, None, "range-scans"]),
         (MIB, 0, [branches(9, OPEN_SCANS_MAX - 2), *[scans(1)] * 2], [None, None, "range-scans"]),
         (MIB, MIB, [LARGE, scans(1), LARGE], [None, "memory-estimate", "earlier-write"]),
-        (MIB, 0, [SWAP] * 5, [None, "memory-estimate", *["earlier-write"] * 2, "unread-output"]),
+        (MIB, 0, [SWAP] * 4, [None, None, None, "unread-output"]),
     ],
 )
 def test_the_last_reason_is_logged(
