@@ -6,7 +6,8 @@ import re
 from collections.abc import Container, Iterable, Sequence
 
 from kvnode.client.messages import Data, as_bytes
-from kvnode.client.recipes.nested_data import unescape_name
+from kvnode.client.recipes.key_codec import key_below as key_below
+from kvnode.client.recipes.key_codec import unescape_name
 from kvnode.pipeline.errors import OptionError, one_line
 from kvnode.pipeline.pattern_limits import with_time_limit
 
@@ -20,16 +21,6 @@ _DECEPTIVE = re.compile(
     re.VERBOSE,
 )
 """Characters with which two different texts look the same in a review."""
-
-
-def key_below(prefix: bytes, name: bytes) -> bytes:
-    """Returns the key for a name in a source. `prefix` is empty or ends with a slash.
-
-    Below /a/, the names b, /b and /a/b all mean /a/b.
-    """
-    if not prefix or name[:1] != b"/":
-        return prefix + name
-    return name if name.startswith(prefix) else prefix + name[1:]
 
 
 def key_names(key: bytes, prefix: bytes, exact: bool | None) -> tuple[str, ...]:

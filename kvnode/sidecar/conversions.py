@@ -12,7 +12,7 @@ import math
 from collections.abc import Callable
 from typing import Any
 
-from kvnode.client.recipes.nested_data import YAML_WORDS
+from kvnode.client.recipes.spellings import YAML_WORDS
 
 REQUIRED = object()
 """Stands for a default that the template has not given."""

@@ -19,7 +19,7 @@ from typing import Any
 
 from kvnode.base.errors import CallerError
 from kvnode.base.extras import need
-from kvnode.client.recipes.nested_data import as_text, looks_exact
+from kvnode.client.recipes.key_codec import Codec
 from kvnode.client.results import KeyValue
 from kvnode.sidecar.conversions import CONVERSIONS, REQUIRED, UnfitValueError
 
@@ -63,11 +63,11 @@ def _env(name: str, default: object = REQUIRED) -> object:
     return value
 
 
-def _values(prefix: bytes, kvs: Iterable[KeyValue], exact: bool) -> dict[bytes, bytes]:
+def _values(codec: Codec, kvs: Iterable[KeyValue]) -> dict[bytes, bytes]:
     """Errors: CallerError if two keys get the same name, as a/b and a~1b do."""
     values = {}
     for kv in kvs:
-        key, value = as_text(prefix, kv, exact)
+        key, value = codec.as_text(kv)
         if key in values:
             raise CallerError(
                 f"two keys are named {_text(key)!r} without their escapes; delete one"
@@ -236,17 +236,18 @@ class Template:
 
     def render(self, prefix: bytes, kvs: Collection[KeyValue]) -> bytes:
         """Returns the file's contents. Errors: CallerError, which names the line and the key."""
-        keys = _KeyFunctions(prefix, _values(prefix, kvs, self.exact), self._jinja)
+        codec = Codec(prefix, self.exact)
+        keys = _KeyFunctions(prefix, _values(codec, kvs), self._jinja)
         try:
             text = self._template.render(key=keys.key, keys=keys.keys, folders=keys.folders)
-            self._warn(prefix, keys, kvs)
+            self._warn(codec, keys, kvs)
             return _bytes(text)
         except Exception as error:  # a template can raise anything, such as ZeroDivisionError
             raise self._explain(error, self._without_values(error)) from None
         finally:
             self._jinja.forget()
 
-    def _warn(self, prefix: bytes, keys: _KeyFunctions, kvs: Iterable[KeyValue]) -> None:
+    def _warn(self, codec: Codec, keys: _KeyFunctions, kvs: Iterable[KeyValue]) -> None:
         """Logs likely mistakes, unless the last rendering has done so."""
         warnings = [
             f"key({_text(key)!r}) gives its default; leave the prefix out of the name"
@@ -257,10 +258,10 @@ class Template:
         # values is no typing error, and printing it could reveal a secret.
         warnings += [
             f"there are no keys under {_text(folder)!r}"
-            for folder in sorted(keys.empty_folders - {prefix})
-            if self._files.mentions(_text(folder.removeprefix(prefix)[:-1]))
+            for folder in sorted(keys.empty_folders - {codec.prefix})
+            if self._files.mentions(_text(folder.removeprefix(codec.prefix)[:-1]))
         ]
-        if not self.exact and not self._files.mentions("fromjson") and looks_exact(kvs):
+        if not self._files.mentions("fromjson") and codec.seems_to_lack_exact(kvs):
             warnings.append(
                 "values are JSON, so texts keep their quotes; after an exact import, add --exact"
             )

@@ -20,7 +20,7 @@ from jinja2 import nodes
 from jinja2.sandbox import SandboxedEnvironment
 from jinja2.visitor import NodeTransformer
 
-from kvnode.client.recipes.nested_data import YAML_WORDS
+from kvnode.client.recipes.spellings import YAML_WORDS
 from kvnode.sidecar.conversions import CONVERSIONS, UnfitValueError, maybe_bool
 
 # The names of the filters. They have spaces, so that no template can use them.

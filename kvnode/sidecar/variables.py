@@ -15,7 +15,7 @@ from string import punctuation
 
 from kvnode.base.errors import CallerError
 from kvnode.base.text.long_lists import first_lines
-from kvnode.client.recipes.nested_data import Entry, as_text
+from kvnode.client.recipes.key_codec import Codec, Entry
 
 PROTECTED = """
     PATH CDPATH HOME SHELL IFS ENV BASH* SHELLOPTS PS[0-4] PROMPT_COMMAND ZDOTDIR TMPDIR FPATH
@@ -104,11 +104,10 @@ def as_variables(
 
 
 def layered_variables(
-    prefixes: Iterable[bytes],
+    layers: Iterable[Codec],
     entries: Collection[Entry],
     allow: Collection[str],
     keep_names: bool = False,
-    exact: bool = False,
 ) -> dict[bytes, bytes]:
     """Like `as_variables`, for several prefixes. A later one replaces the earlier ones' settings.
 
@@ -118,12 +117,13 @@ def layered_variables(
     For example, /shared/ has hosts/0 and hosts/1, and the later /shop/ has only hosts/0. The result
     has the HOSTS_0 of /shop/, and no HOSTS_1.
 
-    exact: remove the escapes and the quotes of an exact import, also from keys without metadata.
+    layers: the codec of each prefix.
     """
     variables: dict[bytes, bytes] = {}
     setting_of: dict[bytes, bytes] = {}
-    for prefix in prefixes:
-        own = [as_text(prefix, entry, exact) for entry in entries if entry.key.startswith(prefix)]
+    for codec in layers:
+        prefix = codec.prefix
+        own = [codec.as_text(entry) for entry in entries if entry.key.startswith(prefix)]
         layer = as_variables(prefix, own, allow, keep_names)
         list_of = _lists_by_variable((key.removeprefix(prefix) for key, _ in own), keep_names)
         settings = {name: list_of.get(name, name) for name in layer}

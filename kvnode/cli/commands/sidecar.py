@@ -34,8 +34,8 @@ from kvnode.client.async_client import AsyncClient
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.messages import as_folder
+from kvnode.client.recipes.key_codec import Codec
 from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
-from kvnode.client.recipes.nested_data import looks_exact
 from kvnode.client.recipes.shell_command import reap_orphans
 from kvnode.sidecar.key_feed import KeyFeed
 from kvnode.sidecar.prefixes import read_prefixes, require_keys
@@ -302,13 +302,16 @@ def _environment(args: Args, prefixes: list[bytes], contents: Contents) -> dict[
     if not args.allow_empty:
         require_keys(prefixes, contents)
     kvs = sorted(contents.kvs, key=lambda kv: kv.key)
-    from_keys = layered_variables(prefixes, kvs, args.allow.split(","), args.keep_names, args.exact)
+    layers = [Codec(prefix, args.exact) for prefix in prefixes]
+    from_keys = layered_variables(layers, kvs, args.allow.split(","), args.keep_names)
     variables = _inherited_variables() | from_keys
     check_size(args.positional, variables)
     if not args.keep_names:
         report_warnings(name_change_warnings(prefixes, (kv.key for kv in kvs)))
-    layers = ([kv for kv in kvs if kv.key.startswith(prefix)] for prefix in prefixes)
-    if not args.exact and any(map(looks_exact, layers)):
+    if any(
+        codec.seems_to_lack_exact([kv for kv in kvs if kv.key.startswith(codec.prefix)])
+        for codec in layers
+    ):
         report(
             "Warning: values are JSON, so texts keep their quotes",
             "after an exact import, add --exact",

@@ -19,6 +19,9 @@ holds for any prefix. The parts that it doesn't reach are names.
     .  a name             /  it continues the previous part     e  a name with ~0 or ~1 as escapes
     i  a list's item      u  a name without quotes, such as 80
 
+LEVELS ends with a dot only for a name at the top that started with a slash, which its key lacks:
+below the prefix /p/, the name /api is the key /p/api. Readers of 0.9 take it for a plain name.
+
 RUNS is for a value in JSON, which has only a string for the no in `[no]`. Among its strings that
 would have a type without quotes, it counts in turn those that had quotes, and those that had none.
 A number with an exponent counts too, as one without quotes if it came from YAML.
@@ -37,55 +40,9 @@ from typing import NamedTuple
 
 GUESS, TEXT, BINARY, BOOLEAN, NUMBER, NULL, UNQUOTED, JSON, EXACT = "-tybnzujx"
 NAME, CONTINUED, ESCAPED, ITEM, UNQUOTED_NAME = "./eiu"
+ROOTED = "r"
+"""In decoded LEVELS, this stands for the final dot."""
 _FORMAT = re.compile(rb"t1([-tybnzujx])([./eiu]*)(?::([0-9]{1,9}(?:,[0-9]{1,9})*))?")
-
-_SPELLINGS = re.compile(
-    r"""(|~|null|Null|NULL) | (true|True|TRUE|false|False|FALSE)
-    | ( [-+]? (?=\.?[0-9]) (?:0|[1-9][0-9]*|) (?:\.[0-9]*)? (?:[eE][-+]?[0-9]+)?
-        | 0x[0-9a-fA-F]{1,256} | 0o[0-7]{1,256} )
-    | ((?i: yes|no|on|off ))
-    | ((?i: [-+]? (?: \.inf|\.nan | 0b[01_]+ | 0o[0-7_]+ | 0x[0-9a-f_]+
-        | [0-9][0-9_]* (?::[0-5]?[0-9])* (?:\.[0-9_]* (?:e[-+]?[0-9]+)?)? )))
-    | ( [yYnN=] | :[\w./-]+ | [-+]? (?=[._]*+[0-9]) [0-9_]*+ (?:,[0-9_,]*+)?+ (?:\.[0-9_]*+)?+
-        (?:[eE][-+]?[0-9_]+)? | [0-9]{4}-[0-9][0-9]?-[0-9][0-9]?
-        (?:[Tt\ ]\ *+[0-9][0-9]?:[0-9:.]*[0-9] (?:\ ?Z|\ ?[-+][0-9:]*[0-9])?)? )""",
-    re.VERBOSE | re.ASCII,
-)
-_DECIMAL = re.compile(r"\+?(-?)([0-9]*)(\.[0-9]*)?(.*)")
-
-
-class Spelling(NamedTuple):
-    """What a value without quotes is. `kind` is one of the letters above."""
-
-    kind: str
-    in_yaml_1_2: bool
-    """Whether YAML 1.2 gives it this type. Otherwise only some parsers do: YAML 1.1 reads off as
-    false, Go reads 2027-3-9 as a time, and Ruby reads 80,443 as a number."""
-
-
-_SPELLING_OF_GROUP = (
-    *(Spelling(kind, in_yaml_1_2=True) for kind in (TEXT, NULL, BOOLEAN, NUMBER)),
-    *(Spelling(kind, in_yaml_1_2=False) for kind in (BOOLEAN, NUMBER, UNQUOTED)),
-)
-
-
-def spelling_of(text: str) -> Spelling:
-    """Returns what `text` is if it stands in YAML without quotes."""
-    match = _SPELLINGS.fullmatch(text)
-    return _SPELLING_OF_GROUP[match.lastindex or 0 if match else 0]
-
-
-def has_exponent(number: str) -> bool:
-    """Returns whether a number is like 1e3, which YAML 1.1 reads as text."""
-    return "e" in number.lower() and not number.startswith("0x")
-
-
-def json_number(text: str) -> str:
-    """Returns the JSON for a number of YAML 1.2. It keeps the digits of a decimal one."""
-    if text.startswith(("0x", "0o")):
-        return str(int(text, 0))
-    sign, whole, fraction, exponent = _DECIMAL.findall(text)[0]
-    return f"{sign}{whole or 0}{'.0' if fraction == '.' else fraction}{exponent}"
 
 
 class KeyType(NamedTuple):
@@ -97,7 +54,7 @@ class KeyType(NamedTuple):
 
     def encode(self) -> bytes:
         """Returns the metadata, or b"" if none is needed."""
-        levels = self.levels.rstrip(NAME)
+        levels = self.levels.rstrip(NAME).replace(ROOTED, NAME)
         if self.kind == GUESS and not levels:
             return b""
         runs = f":{','.join(map(str, self.runs))}" if self.runs else ""
@@ -116,7 +73,10 @@ def key_type(metadata: bytes) -> KeyType:
     if not (match := _FORMAT.fullmatch(metadata)):
         return KeyType()
     runs = tuple(map(int, match[3].split(b","))) if match[3] else ()
-    return KeyType(match[1].decode(), match[2].decode(), runs)
+    levels = match[2].decode()
+    if levels.endswith(NAME):
+        levels = levels[:-1] + ROOTED
+    return KeyType(match[1].decode(), levels, runs)
 
 
 def runs_of(are_unquoted: Iterable[bool]) -> tuple[int, ...]:

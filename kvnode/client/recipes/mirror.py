@@ -36,8 +36,9 @@ from kvnode.client.messages import Data, as_bytes, as_folder, prefix_range, rang
 from kvnode.client.misuse import require_prefix
 from kvnode.client.reads.watch import AsyncWatch, WatchStream, event_timeout
 from kvnode.client.recipes.bytes_dict import BytesDict
+from kvnode.client.recipes.key_codec import LIST_FORMS, Codec
 from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
-from kvnode.client.recipes.nested_data import LIST_FORMS, NestingError, looks_exact, nest
+from kvnode.client.recipes.nested_data import NestingError, nest
 from kvnode.client.results import Event, Header, KeyValue
 
 PAGE_KEYS = 1000
@@ -165,13 +166,14 @@ class MirrorView(Mapping[Data, bytes]):
         inside = sorted((kv for kv in kvs if kv.key.startswith(folder)), key=attrgetter("key"))
         if kvs and not inside:
             raise ValueError(f"none of the mirror's keys is in {folder!r}: only / starts a level")
+        codec = Codec(folder, exact, lists)
         try:
-            tree = nest(inside, folder, lists, exact)
+            tree = nest(inside, codec)
         except NestingError as error:
             raise ValueError("\n".join(["these keys can't be nested", *error.args])) from None
         if not inside:
             warnings.warn(f"there are no keys under {folder!r}", stacklevel=3)  # past `public`
-        elif not exact and looks_exact(inside):
+        elif codec.seems_to_lack_exact(inside):
             warnings.warn(
                 "values are JSON, and quotes stay; after an exact import, pass exact=True",
                 stacklevel=3,

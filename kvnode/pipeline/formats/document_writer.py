@@ -13,7 +13,8 @@ import msgspec
 import yaml
 from msgspec import Raw
 
-from kvnode.client.recipes.nested_data import Entry, nest
+from kvnode.client.recipes.key_codec import Codec, Entry
+from kvnode.client.recipes.nested_data import Converter, nest
 from kvnode.pipeline.formats.tree import STRING, kind_of
 from kvnode.pipeline.formats.yaml_files import ODD_SPACE_AS_SYNTAX
 
@@ -50,12 +51,10 @@ _Dumper.add_representer(str, _Dumper.represent_text)
 _Dumper.add_representer(_Unquoted, _Dumper.represent_literal)
 
 
-def encode_document(
-    entries: Iterable[Entry], prefix: bytes, format: str, lists: str, exact: bool = False
-) -> bytes:
-    """Encodes sorted keys. `lists` and `exact` are those of `nest`. Errors: NestingError."""
+def encode_document(entries: Iterable[Entry], codec: Codec, format: str) -> bytes:
+    """Encodes sorted keys. Errors: NestingError."""
     if format == "json":
-        root = nest(entries, prefix, lists, exact, number=Raw, word=str)
+        root = nest(entries, codec, Converter(number=Raw))
         return msgspec.json.format(msgspec.json.encode(root)) + b"\n"
-    root = nest(entries, prefix, lists, exact, _Number, word=_Unquoted, unquoted=_Unquoted)
+    root = nest(entries, codec, Converter(_Number, _Unquoted))
     return yaml.dump(root, Dumper=_Dumper, allow_unicode=True, encoding="utf-8", sort_keys=False)

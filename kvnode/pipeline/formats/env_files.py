@@ -14,10 +14,10 @@ from collections.abc import Iterable, Iterator
 from dotenv.parser import Binding, parse_stream
 
 from kvnode.base.errors import CallerError
-from kvnode.client.recipes.nested_data import Pairs
+from kvnode.client.recipes.key_codec import Codec, Entry
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.formats.reading import FormatError, line_at
-from kvnode.pipeline.formats.tree import MAP, STRING, Input, Node, Parsed
+from kvnode.pipeline.formats.tree import MAP, UNTYPED, Input, Node, Parsed
 from kvnode.sidecar.variables import as_variables
 
 _LEADING_BOMS = re.compile(r"\ufeff(?<![^\r\n]\ufeff)\ufeff*+")
@@ -71,7 +71,7 @@ def parse(source: Input) -> Parsed:
             except KeyError:
                 parsed.invalid.append(FormatError(line, _UNKNOWN_REFERENCE, text))
                 continue
-        parsed.put(entries, name, Node(STRING, value, source.file, line))
+        parsed.put(entries, name, Node(UNTYPED, value, source.file, line))
     if entries:
         parsed.roots.append(Node(MAP, entries, source.file, line=1))
     return parsed
@@ -95,10 +95,12 @@ def _with_boms_in_values(bindings: Iterable[Binding], whole: str) -> Iterator[Bi
         yield binding
 
 
-def encode_env(pairs: Pairs, prefix: bytes, allow: Iterable[str], keep_names: bool) -> bytes:
+def encode_env(
+    entries: Iterable[Entry], codec: Codec, allow: Iterable[str], keep_names: bool
+) -> bytes:
     """Encodes the variables that `kvnode exec` would set. Errors: PipelineError."""
     try:
-        variables = as_variables(prefix, pairs, allow, keep_names)
+        variables = as_variables(codec.prefix, map(codec.as_text, entries), allow, keep_names)
     except CallerError as error:
         raise PipelineError(str(error)) from None
     # Only a kept name can have other characters. A shell would run its line as a command.

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator
 
 from kvnode.pipeline.formats.reading import FormatError
-from kvnode.pipeline.formats.tree import MAP, STRING, Input, Node, Parsed
+from kvnode.pipeline.formats.tree import MAP, UNTYPED, Input, Node, Parsed
 
 _TOP = "\0"  # stands for the names before the first section; no text has this character
 _QUOTED = re.compile(r"""(["'])(?:(?!\1).)*\1""")
@@ -79,7 +79,7 @@ def parse(source: Input) -> Parsed:
                 parsed.invalid.append(FormatError(int(line), reason, f"{name} = {value}"))
             else:
                 value = value[1:-1] if is_quoted else value
-                parsed.put(entries, name, Node(STRING, value, source.file, int(line)))
+                parsed.put(entries, name, Node(UNTYPED, value, source.file, int(line)))
         if section != _TOP:
             parsed.put(top, section.strip(" \t"), Node(MAP, entries, source.file, section_line))
     if top:

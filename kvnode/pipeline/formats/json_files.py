@@ -22,6 +22,7 @@ _NAME = _STRING + r"\s*(:?)"
 _COMMENT = _STRING + r"|(//[^\r\n]*|/\*(?s:.*?)\*/)|/\*(?s:.*)"
 # Group 1 is the second comma in `[1, 2,]`. The one in `[,]` follows no item, and stays an error.
 _TRAILING_COMMA = _STRING + r"|[\[{]\s*+,|(,)(?=\s*+[\]}])"
+_SURROGATE = re.compile(r"[\ud800-\udfff]")  # half of a pair
 _WORDS: dict[object, tuple[tree.Kind, str]] = {
     True: (tree.BOOLEAN, "true"),
     False: (tree.BOOLEAN, "false"),
@@ -61,6 +62,8 @@ def parse(source: Input) -> Parsed:
             entries: dict[str, Node] = {}
             for name, item in value:
                 names_seen += 1
+                if not (name.isascii() or source.syntax_only) and _SURROGATE.search(name):
+                    raise FormatError(places()[names_seen][0], tree.INVALID_ESCAPE)
                 # The two most common kinds save a call each.
                 if type(item) is str:
                     node = Node(STRING, item, file, 0, names_seen)

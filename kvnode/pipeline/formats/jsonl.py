@@ -13,10 +13,9 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from kvnode.base.limits import METADATA_BYTES_MAX
-from kvnode.client.recipes.nested_data import Entry
+from kvnode.client.recipes.key_codec import Entry, key_below
 from kvnode.pipeline.formats.dumps import explain_error
 from kvnode.pipeline.formats.reading import FormatError, Row
-from kvnode.pipeline.keys import key_below
 
 _Metadata = Annotated[bytes, msgspec.Meta(max_length=METADATA_BYTES_MAX)]
 

@@ -10,10 +10,10 @@ from operator import not_
 
 import javaproperties
 
-from kvnode.client.recipes.nested_data import Entry, as_text, names_of
+from kvnode.client.recipes.key_codec import Codec, Entry
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.formats.reading import FormatError, line_at
-from kvnode.pipeline.formats.tree import MAP, STRING, Input, Node, Parsed
+from kvnode.pipeline.formats.tree import MAP, UNTYPED, Input, Node, Parsed
 from kvnode.pipeline.keys import printable
 
 _SPRING_PROFILE = re.compile(r"(?m)^[ \t\ufeff]*+spring\.(config\.activate\.|profiles[ \t]*[=:])")
@@ -50,7 +50,9 @@ def parse(source: Input) -> Parsed:
                 element = next(javaproperties.parse(logical), None)
                 if isinstance(element, javaproperties.KeyValue):
                     element.key.encode()  # refuses half of a surrogate pair
-                    parsed.put(entries, element.key, Node(STRING, element.value, source.file, line))
+                    parsed.put(
+                        entries, element.key, Node(UNTYPED, element.value, source.file, line)
+                    )
             except javaproperties.InvalidUEscapeError, UnicodeEncodeError:
                 reason = "invalid \\u escape; write a backslash as \\\\"
                 parsed.invalid.append(FormatError(line, reason, logical))
@@ -77,7 +79,7 @@ def _logical_lines(text: str, first: int) -> Iterator[tuple[int, str]]:
             parts = []
 
 
-def encode_properties(entries: Iterable[Entry], prefix: bytes, exact: bool) -> bytes:
+def encode_properties(entries: Iterable[Entry], codec: Codec) -> bytes:
     """Encodes keys in ASCII. The key a/b becomes a.b, unless that slash is a part of a name.
 
     Errors: PipelineError.
@@ -85,8 +87,8 @@ def encode_properties(entries: Iterable[Entry], prefix: bytes, exact: bool) -> b
     keys: dict[bytes, bytes] = {}
     lines = []
     for entry in entries:
-        key, (_, value) = entry.key, as_text(prefix, entry, exact)
-        name = b".".join(dropwhile(not_, names_of(prefix, entry, exact)[0]))
+        key, (_, value) = entry.key, codec.as_text(entry)
+        name = b".".join(dropwhile(not_, codec.names(codec.path_of(key, entry.metadata))))
         if not name:
             raise PipelineError(f"the key {printable(key)} has no name; --exclude it")
         first_key = keys.setdefault(name, key)

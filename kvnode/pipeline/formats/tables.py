@@ -15,7 +15,7 @@ from itertools import count, repeat
 
 import msgspec
 
-from kvnode.client.recipes.nested_data import escape_name
+from kvnode.client.recipes.key_codec import escape_name
 from kvnode.pipeline.formats import csv_rows
 from kvnode.pipeline.formats.csv_rows import PADDING, key_in
 from kvnode.pipeline.formats.dumps import explain_error, locate_items

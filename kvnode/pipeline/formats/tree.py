@@ -17,21 +17,26 @@ from typing import Any, NamedTuple
 import msgspec
 
 from kvnode.client.recipes import key_types
-from kvnode.client.recipes.key_types import Spelling, json_number, spelling_of
-from kvnode.client.recipes.nested_data import YAML_WORDS
+from kvnode.client.recipes.spellings import YAML_WORDS, Spelling, json_number, spelling_of
 from kvnode.pipeline.formats.reading import Allowance, FormatError
 
 VALUES_MAX = 2_000_000
 TOO_MANY_VALUES = f"it has more than {VALUES_MAX:,} values; split it, or convert it to JSONL or CSV"
 TOO_DEEP = "the document is nested too deeply"
+INVALID_ESCAPE = "a \\u escape is not a valid character"
 _INT_DIGITS_MAX = 399
 
-Kind = Enum("Kind", "STRING NULL BOOLEAN NUMBER AMBIGUOUS UNQUOTED BINARY JSON LIST MAP")
-"""Parsers disagree on an AMBIGUOUS value: YAML 1.1 reads off as false and 0644 as 420, and YAML 1.2
-as a string and as 644. An UNQUOTED one is a string for both, or a date, but has a type for some
-parsers. JSON is text in that format, such as a table's row."""
-STRING, NULL, BOOLEAN, NUMBER, AMBIGUOUS, UNQUOTED, BINARY, JSON, LIST, MAP = Kind
-
+Kind = Enum(
+    "Kind", "STRING UNTYPED NULL BOOLEAN NUMBER EXPONENT AMBIGUOUS UNQUOTED BINARY JSON LIST MAP"
+)
+"""UNTYPED is the text of a format without types, such as env. Parsers disagree on an AMBIGUOUS
+value: YAML 1.1 reads off as false and 0644 as 420, and YAML 1.2 as a string and as 644. An EXPONENT
+is a number such as 1e3 in YAML, which YAML 1.1 reads as a string. An UNQUOTED value is a string for
+both, or a date, but has a type for some parsers. JSON is text in that format, such as a row."""
+STRING, UNTYPED, NULL, BOOLEAN, NUMBER, EXPONENT, AMBIGUOUS, UNQUOTED, BINARY, JSON, LIST, MAP = (
+    Kind
+)
+TEXTS = STRING, UNTYPED
 _KIND_OF_SPELLING = {
     Spelling(key_types.TEXT, in_yaml_1_2=True): STRING,
     Spelling(key_types.NULL, in_yaml_1_2=True): NULL,
@@ -68,6 +73,7 @@ class Input(NamedTuple):
     """A file for a reader of settings.
 
     syntax_only: the file is for another program, so accept that program's tags and variables.
+    inline_comments: in INI, a ; or a # after a space starts a comment.
     """
 
     text: str
@@ -75,6 +81,7 @@ class Input(NamedTuple):
     file: int
     allowance: Allowance
     syntax_only: bool = False
+    inline_comments: bool = False
 
 
 class Repeat(NamedTuple):
@@ -129,10 +136,10 @@ def plain(node: Node, of_json: Callable[[str], Any]) -> Any:
     kind, value = node.kind, node.value
     if kind is MAP:
         return {
-            name: child.value if child.kind is STRING else plain(child, of_json)
+            name: child.value if child.kind in TEXTS else plain(child, of_json)
             for name, child in value.items()
         }
-    if kind is NUMBER:
+    if kind is NUMBER or kind is EXPONENT:
         return of_json(value if value.isdigit() else json_number(value))
     if kind is LIST:
         return [plain(child, of_json) for child in value]

@@ -15,7 +15,7 @@ from typing import Any
 
 import yaml
 
-from kvnode.client.recipes.key_types import has_exponent, json_number
+from kvnode.client.recipes.spellings import has_exponent, json_number
 from kvnode.pipeline.formats import tree
 from kvnode.pipeline.formats.reading import FormatError, line_at
 from kvnode.pipeline.formats.tree import LIST, MAP, NULL, STRING, Input, Node, Parsed, kind_of
@@ -134,6 +134,8 @@ class _Parser:
             self._bytes += len(text)
             if not event.style:
                 node.kind = kind_of(text)
+                if node.kind is tree.NUMBER and has_exponent(text):
+                    node.kind = tree.EXPONENT
                 if not text.isascii():
                     self._check_spaces(text, event)
         elif depth >= _DEPTH_MAX:
@@ -220,8 +222,8 @@ class _Parser:
         if type(event) is not _events.ScalarEvent:
             return
         node.kind = kind_of(node.value) if name in _TYPED_TAGS else STRING
-        if node.kind is tree.NUMBER and has_exponent(node.value):  # unlike a bare 1e3 in YAML 1.1
-            node.kind, node.value = tree.JSON, json_number(node.value)
+        if node.kind is tree.NUMBER and has_exponent(node.value):  # the tag makes it no EXPONENT
+            node.value = json_number(node.value)
         if name == "binary":
             try:
                 node.value = base64.b64decode("".join(node.value.split()), validate=True)

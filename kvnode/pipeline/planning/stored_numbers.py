@@ -10,8 +10,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from kvnode.client.recipes.key_codec import Codec, Entry
 from kvnode.client.recipes.key_types import EXACT, GUESS, NAME, TEXT, UNQUOTED_NAME, key_type
-from kvnode.client.recipes.nested_data import Entry, is_json, is_list, is_literal, python_value
+from kvnode.client.recipes.nested_data import PYTHON_TYPES
+from kvnode.client.recipes.spellings import is_json, is_list, is_literal
 from kvnode.pipeline.formats.tree import parse_literal
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.spool import Spool
@@ -46,7 +48,7 @@ def _reads_alike(stored: Entry, record: Record) -> bool:
 def _as_python_reads(entry: Entry) -> tuple[bool, str, str]:
     kind, levels, _ = key_type(entry.metadata)
     names = levels.replace(UNQUOTED_NAME, NAME).rstrip(NAME)
-    return kind == EXACT, names, repr(python_value(entry))
+    return kind == EXACT, names, repr(PYTHON_TYPES.value(Codec(b"").decode(entry)[1]))
 
 
 def _is_json(record: Record) -> bool:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import BinaryIO
 
-from kvnode.client.recipes.nested_data import LIST_FORMS, is_numbered, looks_exact
+from kvnode.client.recipes.key_codec import LIST_FORMS, Codec
 from kvnode.pipeline.errors import place
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.keys import printable
@@ -40,36 +40,35 @@ def name_of(output: PathName | BinaryIO) -> str:
     return ""
 
 
-def shape_warnings(
-    records: Spool[Record], prefix: bytes, format: str, lists: str, exact: bool
-) -> Iterator[str]:
+def shape_warnings(records: Spool[Record], codec: Codec, format: str) -> Iterator[str]:
     """Looks for options that have no effect, and for those of the import that are missing."""
     if format in ("jsonl", "files"):
-        if exact or lists != "json":
+        if codec != Codec(codec.prefix):
             yield f"--exact and --lists have no effect on {format}; see --format"
         return
-    if not exact and looks_exact(records):
+    if codec.seems_to_lack_exact(records):
         yield "values are JSON, and quotes and escapes stay; after an exact import, add --exact"
-    if format in ("yaml", "json") and (folder := _missed_list(records, prefix, lists)):
+    if format in ("yaml", "json") and (folder := _missed_list(records, codec)):
         yield (
-            f"{printable(prefix + folder)} is exported as a map; if it is a list, give the same "
-            "--lists as at the import"
+            f"{printable(codec.prefix + folder)} is exported as a map; if it is a list, give the "
+            "same --lists as at the import"
         )
 
 
-def _missed_list(records: Spool[Record], prefix: bytes, lists: str) -> bytes:
+def _missed_list(records: Spool[Record], codec: Codec) -> bytes:
     """Returns a folder that another value of `lists` would make a list, or b""."""
     # If a key has metadata, the store keeps it, so a list would have been recorded.
     if not any(r.key.count(b"/0") for r in records) or any(r.metadata for r in records):
         return b""
     names_by_folder: dict[bytes, set[str]] = defaultdict(set)
     for record in records:
-        folder, *names = record.key.removeprefix(prefix).split(b"/")
+        folder, *names = codec.path_of(record.key).parts
         for name in names:
             names_by_folder[folder].add(name.decode())
             folder += b"/" + name
+    others = [Codec(codec.prefix, lists=form) for form in LIST_FORMS]
     for folder, entry_names in names_by_folder.items():
-        could_be_list = any(is_numbered(entry_names, form) for form in LIST_FORMS)
-        if could_be_list and not is_numbered(entry_names, lists):
+        could_be_list = any(other.is_numbered(entry_names) for other in others)
+        if could_be_list and not codec.is_numbered(entry_names):
             return folder
     return b""

@@ -24,7 +24,9 @@ from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder
-from kvnode.client.recipes.nested_data import LIST_FORMS, Entry, NestingError, as_text, build_tree
+from kvnode.client.recipes.key_codec import LIST_FORMS, Codec, Entry
+from kvnode.client.recipes.key_types import NAME
+from kvnode.client.recipes.nested_data import NestingError, Steps, build_tree
 from kvnode.pipeline.errors import OptionError, PipelineError, check_switches, one_line
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.formats.jsonl import encode_lines
@@ -96,15 +98,16 @@ def export(
     contents = read_store(Store(client, revision=revision), exclusions, prefix, progress)
     pages = _with_progress(contents.records, progress)
     records: Iterator[Record] = chain.from_iterable(pages)
+    codec = Codec(prefix, exact, lists)
     try:
         if format == "files":
-            build_tree(contents.records, prefix, _path_of_file, lambda _: None)
+            build_tree(contents.records, prefix, lambda entry: (_path_of_file(prefix, entry), None))
             _write_folder(records, prefix, path)
         elif format == "jsonl":
             with _open_output(output) as file:
                 file.writelines(encode_lines(page, prefix) for page in pages)
         else:
-            data = _encode_settings(records, prefix, format, lists, exact, allow, keep_names)
+            data = _encode_settings(records, codec, format, allow, keep_names)
             with _open_output(output) as file:
                 file.write(data)
     except NestingError as error:
@@ -114,7 +117,7 @@ def export(
         *contents.warnings,
         *exclusions.warnings(),
         *name_warnings(output, format, is_chosen),
-        *shape_warnings(contents.records, prefix, format, lists, exact),
+        *shape_warnings(contents.records, codec, format),
     ]
     if format == "env" and not keep_names:
         warnings += name_change_warnings([prefix], (record.key for record in contents.records))
@@ -140,10 +143,8 @@ def _check_options(path: str, format: str, lists: str, prefix: bytes) -> None:
 
 def _encode_settings(
     records: Iterable[Record],
-    prefix: bytes,
+    codec: Codec,
     format: str,
-    lists: str,
-    exact: bool,
     allow: str | Iterable[str],
     keep_names: bool,
 ) -> bytes:
@@ -152,16 +153,15 @@ def _encode_settings(
     if format == "env":
         from kvnode.pipeline.formats.env_files import encode_env
 
-        pairs = (as_text(prefix, record, exact) for record in records)
-        data = encode_env(pairs, prefix, allow, keep_names)
+        data = encode_env(records, codec, allow, keep_names)
     elif format == "properties":
         from kvnode.pipeline.formats.properties_files import encode_properties
 
-        data = encode_properties(records, prefix, exact)
+        data = encode_properties(records, codec)
     else:
         from kvnode.pipeline.formats.document_writer import encode_document
 
-        data = encode_document(records, prefix, format, lists, exact)
+        data = encode_document(records, codec, format)
     # The parser of env files is slow, and can't misread a line without quotes.
     doubtful = re.sub(rb"(?m)^[\w=:,./-]+\n", b"", data) if format == "env" else data
     if faults := parse_alone(doubtful, format, "").invalid:
@@ -182,7 +182,7 @@ def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[list[
         progress("exporting", done, records.item_count)
 
 
-def _path_of_file(prefix: bytes, entry: Entry) -> tuple[list[bytes], str]:
+def _path_of_file(prefix: bytes, entry: Entry) -> Steps:
     """Returns the names in a key's path, for `build_tree`. Errors: ValueError with the fault."""
     name = entry.key.removeprefix(prefix)
     if not name or (prefix and name.startswith(b"/")):
@@ -194,7 +194,8 @@ def _path_of_file(prefix: bytes, entry: Entry) -> tuple[list[bytes], str]:
         has_separator = b"\0" in part or os.path.basename(part) != part
         if is_reserved or has_separator or len(part) > _FILE_NAME_BYTES_MAX:
             raise ValueError(f'"{printable(part)}" cannot be the name of a file')
-    return name.decode("latin-1").encode().split(b"/"), ""  # a file's name need not be UTF-8
+    parts = name.decode("latin-1").encode().split(b"/")  # a file's name need not be UTF-8
+    return [(part, NAME) for part in parts]
 
 
 def _write_folder(records: Iterable[Record], prefix: bytes, folder: PathName) -> None:

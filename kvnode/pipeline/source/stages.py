@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from typing import Any
 
-from kvnode.client.recipes.nested_data import escape_name
+from kvnode.client.recipes.key_codec import escape_name
 from kvnode.pipeline.errors import place
 from kvnode.pipeline.formats import detection, jsonl, tree
 from kvnode.pipeline.formats.reading import Allowance, FormatError, Row
@@ -61,7 +61,6 @@ class Stages:
         self._layers: list[Layer] = []  # with --override
         self._schema_trees: dict[object, Node] = {}
         self._files_in_trees: set[int] = set()
-        self._formats: dict[int, str] = {}
         self._profiles: set[str] = set()
         self._names: dict[int, str] = {}  # the path of each file below its source folder
         self._allows_encrypted = True
@@ -179,7 +178,6 @@ class Stages:
         stem = "" if self._shape.file_names is False else name.rpartition(".")[0].removesuffix("/")
         folders = tuple(stem.split("/")) if stem else ()
         self._records.settings.add(file)
-        self._formats[file] = format
         count_before = self._records.count
         try:
             if not stem.isprintable():
@@ -235,8 +233,7 @@ class Stages:
 
     def _add_tree(self, root: Node, files: list[int]) -> None:
         """A schema sees the tree in place of the records of `files`. Errors: FormatError."""
-        prefix, formats = self._options.prefix, self._formats
-        self._records.add_tree(flatten(root, prefix, self._shape, self._allowance, formats))
+        self._records.add_tree(flatten(root, self._options.prefix, self._shape, self._allowance))
         if self._options.schema and files:
             self._schema_trees[id(root)] = root
             self._files_in_trees.update(files)

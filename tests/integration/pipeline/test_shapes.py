@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
+from kvnode.client.recipes.key_codec import Codec
 from kvnode.pipeline import Files, SourceError
 from kvnode.pipeline.formats.document_writer import encode_document
 from tests.integration.pipeline.store import StoreUnderTest, on_one_store
@@ -204,7 +205,7 @@ def test_an_export_gives_plain_values_their_types(format: str, lists: str) -> No
     typed = {text: json.loads(text) for text in ("true", "false", "null", "{}", "0", "-2", "0.5")}
     texts = {text: text for text in ("1.10", "089", "-0", "1e3", "n", "off", "9" * 16, "1_0")}
     records = {b"k" + text.encode(): text.encode() for text in typed | texts}
-    document = encode_document(entries(records.items()), b"", format, lists).decode()
+    document = encode_document(entries(records.items()), Codec(b"", lists=lists), format).decode()
     assert list(yaml.safe_load(document).values()) == list((typed | texts).values())
     assert not any(f": {text}\n" in document for text in texts)
     assert pairs(read_text(document, f"a.{format}")) == records

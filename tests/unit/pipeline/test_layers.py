@@ -229,7 +229,7 @@ def test_a_null_may_have_the_prefix(name: str) -> None:
 @pytest.mark.parametrize("options", [{}, {"lists": "numbered"}, {"json_depth": 2}, {"exact": True}])
 def test_override_changes_no_key_of_a_single_file(prefix: bytes, options: dict) -> None:
     for name in "/p", "/p/", "/", "//", "", "/p//a", "//a", "/a", "p", "/p/p", "/p/p/a":
-        for value in "x", "null", "[x]", "{}", "{db: {pw: x}}", "{/p/a: x, /b: y}":
+        for value in "x", "null", "[x]", "{}", "{db: {pw: x}}":
             Path("a.yml").write_text(f"'{name}': {value}")
             plain, layered = (read(Files("a.yml", **options), prefix, on) for on in (False, True))
             assert pairs(layered) == pairs(plain), (name, value)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.base.errors import CallerError
+from kvnode.client.recipes.key_codec import Codec
 from kvnode.sidecar.variables import as_variables, layered_variables
 from tests.support.files.pipeline_sources import entries
 
@@ -27,14 +28,16 @@ def test_a_later_prefix_wins(shared: str, own: str, result: str) -> None:
         for folder, names in {"own": own, "shared": shared}.items()
         for name in names.split()
     ]
-    variables = layered_variables([b"/shared/", b"/own/"], entries(pairs), allow=())
+    variables = layered_variables([Codec(b"/shared/"), Codec(b"/own/")], entries(pairs), allow=())
     assert b" ".join(map(b"=".join, variables.items())).decode() == result
 
 
 def test_kept_names() -> None:
     keys = b"/a/TF_VAR_region", b"/a/db/max-size", b"/a/l/0", b"/a/l/1", b"/b/l/0", b"/b/L"
     pairs = [(key, b"1") for key in keys]
-    variables = layered_variables([b"/a/", b"/b/"], entries(pairs), (), keep_names=True)
+    variables = layered_variables(
+        [Codec(b"/a/"), Codec(b"/b/")], entries(pairs), (), keep_names=True
+    )
     assert variables.keys() == {b"TF_VAR_region", b"db_max-size", b"l_0", b"L"}
     with pytest.raises(CallerError, match="only letters"):
         as_variables(b"", [(b"PATH=a", b"1")], keep_names=True)

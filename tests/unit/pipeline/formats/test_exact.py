@@ -12,13 +12,8 @@ import yaml
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from kvnode.client.recipes.nested_data import (
-    LIST_FORMS,
-    NestingError,
-    as_text,
-    looks_exact,
-    nest,
-)
+from kvnode.client.recipes.key_codec import LIST_FORMS, Codec
+from kvnode.client.recipes.nested_data import NestingError, nest
 from kvnode.pipeline import Files, SourceError, validate
 from kvnode.pipeline.formats.document_writer import encode_document
 from kvnode.pipeline.source.contents import SourceContents
@@ -58,7 +53,7 @@ def test_generated_documents(data: dict, lists: str, json_depth: int | None) -> 
     assert typed(filled_mirror("/p/", pairs(stored)).nested(lists=lists, exact=True)) == typed(data)
     for format, parse in {"json": json.loads, "yaml": yaml.safe_load}.items():
         exported = encode_document(
-            entries(pairs(stored).items()), b"/p/", format, lists, exact=True
+            entries(pairs(stored).items()), Codec(b"/p/", True, lists), format
         )
         assert typed(parse(exported)) == typed(data)
         assert pairs(imported(exported, format)) == pairs(stored)
@@ -83,7 +78,7 @@ def test_a_type_that_would_be_lost_is_refused(tmp_path: Path, value: str) -> Non
 def test_a_value_that_is_not_json_is_text(text: str) -> None:
     assert filled_mirror("", {"a": text}).nested(exact=True) == {"a": text}
     [entry] = entries([(b"~1/a~1b", text.encode())])
-    assert as_text(b"~1/", entry, exact=True) == (b"~1/a/b", text.encode())
+    assert Codec(b"~1/", exact=True).as_text(entry) == (b"~1/a/b", text.encode())
 
 
 def test_a_name_that_is_not_escaped() -> None:
@@ -96,7 +91,8 @@ def test_a_name_that_is_not_escaped() -> None:
     [(b'"a" b', True), (b'b "a" 1 c', True), (b'"a" b c', False), (b"1 2", False)],
 )
 def test_which_values_look_exact(values: bytes, expected: bool) -> None:
-    assert looks_exact(entries((b"key", value) for value in values.split())) == expected
+    stored = entries((b"key", value) for value in values.split())
+    assert Codec(b"").seems_to_lack_exact(stored) == expected
 
 
 @pytest.mark.parametrize(
@@ -111,4 +107,4 @@ def test_which_values_look_exact(values: bytes, expected: bool) -> None:
 def test_a_source_that_will_not_come_back(tmp_path: Path, files: dict, expected: str) -> None:
     write_files(tmp_path, files)
     with pytest.raises(NestingError, match=expected):
-        nest(read(Files(tmp_path, exact=True)).records, b"", "json", exact=True)
+        nest(read(Files(tmp_path, exact=True)).records, Codec(b"", exact=True))
