@@ -37,7 +37,7 @@ _CAUSES: dict[type, str] = {
     TemplateNotFound: "template not found: ",
     UnicodeDecodeError: "a template must be UTF-8: ",
 }
-_LITERAL = re.compile(r"""(?<!\w)(?:b?(['"])(?P<text>(?:\\.|.)*?)(?:\1|$)|\d[\w.]*)""", re.DOTALL)
+_LITERAL = re.compile(r"""(?<!\w)(?:b?(['"])(?P<text>(?:\\.|(?!\1).)*+)\1?|\d[\w.]*)""", re.DOTALL)
 """A number or a quoted text in a message. Python may have cut off the closing quote."""
 _NUMBER = re.compile(rb"(?<![^/])[0-9]+(?![^/])")  # a whole name between slashes
 _TYPE_NAME = re.compile(r"None|[\w.]+ object")

@@ -42,7 +42,7 @@ GUESS, TEXT, BINARY, BOOLEAN, NUMBER, NULL, UNQUOTED, JSON, EXACT = "-tybnzujx"
 NAME, CONTINUED, ESCAPED, ITEM, UNQUOTED_NAME = "./eiu"
 ROOTED = "r"
 """In decoded LEVELS, this stands for the final dot."""
-_FORMAT = re.compile(rb"t1([-tybnzujx])([./eiu]*)(?::([0-9]{1,9}(?:,[0-9]{1,9})*))?")
+_FORMAT = re.compile(rb"t1([-tybnzujx])([./eiu]*)(?::([0-9]{1,9}(?:,[0-9]{1,9})*+))?")
 
 
 class KeyType(NamedTuple):

@@ -15,7 +15,7 @@ from kvnode.pipeline.formats.reading import FormatError
 from kvnode.pipeline.formats.tree import MAP, UNTYPED, Input, Node, Parsed
 
 _TOP = "\0"  # stands for the names before the first section; no text has this character
-_QUOTED = re.compile(r"""(["'])(?:(?!\1).)*\1""")
+_QUOTED = re.compile(r"""(["'])(?:(?!\1).)*+\1""")
 _AMBIGUOUS = {
     # A colour such as #fff is no comment.
     re.compile(
