@@ -7,6 +7,7 @@ type.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 
 import msgspec
@@ -17,6 +18,11 @@ from kvnode.client.recipes.key_codec import Codec, Entry
 from kvnode.client.recipes.nested_data import Converter, nest
 from kvnode.pipeline.formats.tree import STRING, kind_of
 from kvnode.pipeline.formats.yaml_files import ODD_SPACE_AS_SYNTAX
+
+_TYPED_FOR_RUBY = re.compile(
+    r"null|true|false|:.*|[-+]?(?:0[xb][0-9a-f_,]++|\.e[-+][0-9]++)", re.IGNORECASE | re.DOTALL
+)
+"""Ruby also reads nULL as nil, :a as a symbol, and 0x1,F as a number."""
 
 
 class _Unquoted(str):
@@ -30,7 +36,7 @@ class _Number(str):
 class _Dumper(yaml.CSafeDumper):
     def represent_text(self, text: str) -> yaml.Node:
         """PyYAML would leave 1e3, n and :a without quotes, but other parsers give them types."""
-        is_typed = kind_of(text) is not STRING or text.startswith(":")
+        is_typed = kind_of(text) is not STRING or _TYPED_FOR_RUBY.fullmatch(text)
         style = "'" if is_typed or ODD_SPACE_AS_SYNTAX.search(text) else None
         return self.represent_scalar("tag:yaml.org,2002:str", text, style)
 

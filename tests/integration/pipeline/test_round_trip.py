@@ -55,3 +55,37 @@ def test_an_exact_round_trip(store: StoreUnderTest) -> None:
     assert '"host": "secret"' in store.run("export --prefix /p --exact --format json")
     assert ("add --exact" in store.run("export --prefix /p --format json")) == store.is_etcd
     assert "--empty-map" in store.refused("import c --prefix /p --empty-map x", 128)
+
+
+@on_one_store
+def test_booleans_without_metadata_are_booleans_for_every_reader(store: StoreUnderTest) -> None:
+    write_files(".", {"a.csv": "k,v\nsheet,FALSE ", "a.env": "env=False\nnone=NULL\nword=no"})
+    store.run("import a.csv --prefix /p --key-template {k} --value-field v")
+    store.run("import a.env --prefix /p")
+    expected = {"sheet": False, "env": False, "none": None, "word": "no"}
+    with store.client.mirror("/p/") as mirror:
+        assert mirror.nested() == expected
+    for name, parse in {"out.json": json.loads, "out.yml": yaml.safe_load}.items():
+        store.run(f"export --prefix /p -o {name}")
+        assert parse(Path(name).read_text()) == expected
+
+
+@on_one_store
+def test_text_that_only_ruby_would_convert_gets_quotes(store: StoreUnderTest) -> None:
+    texts = "nULL", "tRUE", "fAlse", "0x1,F", "0b1,0", ".e+3"
+    store.put({f"/p/{number}{text}": text for number, text in enumerate(texts)})
+    store.run("export --prefix /p -o out.yml")
+    assert Path("out.yml").read_text().split()[1::2] == [f"'{text}'" for text in texts]
+
+
+@on_one_store
+@pytest.mark.parametrize("prefix", ["", "/", "/p/", "p/"])
+@pytest.mark.parametrize("flags", ["", "--lists numbered"])
+def test_a_name_at_the_top_keeps_its_slash(store: StoreUnderTest, prefix: str, flags: str) -> None:
+    data = {"/api": {"pin": "80", "/v1": ["a"]}, "/web/ui": 1, "/": "home", "web": {"/ui2": 2}}
+    Path("in.json").write_text(json.dumps(data))
+    store.run(f"import in.json {flags}" + f" --prefix {prefix}" * bool(prefix))
+    with store.client.mirror(prefix) as mirror:
+        assert mirror.nested() == data
+    store.run("export -o out.yml" + f" --prefix {prefix}" * bool(prefix))
+    assert yaml.safe_load(Path("out.yml").read_text()) == data

@@ -230,7 +230,7 @@ def document(rng: random.Random, depth: int = 0) -> str:
             return f"[{', '.join(value() for _ in range(rng.randint(1, 3)))}]"
         return document(rng, depth + 1)
 
-    names = [name for name in rng.sample(NAMES, rng.randint(1, 4)) if depth or name != "/api"]
+    names = rng.sample(NAMES, rng.randint(1, 4))
     names = [name for name in names if name != "a" or "a/b" not in names] or ["a"]
     names = [name for name in names if name != "no" or "0" not in names]  # for a dict, False is 0
     return "{" + ", ".join(f"{name}: {value()}" for name in names) + "}"
