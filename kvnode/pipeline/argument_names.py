@@ -24,6 +24,7 @@ _ARGUMENTS = {
     "--exclude": "exclude=",
     "--format": "format=",
     "--ignore": "Files(ignore=)",
+    "--inline-comments": "Files(inline_comments=True)",
     "--json-depth": "json_depth=",
     "--keep-names": "keep_names=True",
     "--key-template": "Files(key_template=)",

@@ -16,13 +16,8 @@ from math import inf
 from typing import NamedTuple
 
 from kvnode.base.limits import REQUEST_BYTES_CEILING
-from kvnode.pipeline.formats.reading import FormatError
+from kvnode.pipeline.formats.reading import PADDING, FormatError
 
-PADDING = (
-    " \t\r\n\xa0\xad\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a\u200b"
-    "\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u202f\u205f\u2060\u2066\u2067\u2068\u2069\u3000\ufeff"
-)
-"""The spaces and invisible marks that pasting leaves at the ends of a cell."""
 _PADDING_AND_JOINERS = PADDING + "\u200c\u200d\ufe0e\ufe0f"
 _DELIMITERS = "\t;|,"  # in a tie the comma is last, because names contain it most often
 _DELIMITER_LINE = re.compile(r'"?sep=([\t !#-~])"?[,;\t]*(?=[\r\n])', re.IGNORECASE)  # Excel's

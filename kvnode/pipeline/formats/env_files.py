@@ -16,12 +16,13 @@ from dotenv.parser import Binding, parse_stream
 from kvnode.base.errors import CallerError
 from kvnode.client.recipes.key_codec import Codec, Entry
 from kvnode.pipeline.errors import PipelineError
-from kvnode.pipeline.formats.reading import FormatError, line_at
+from kvnode.pipeline.formats.reading import FormatError, line_at, without_padding
 from kvnode.pipeline.formats.tree import MAP, UNTYPED, Input, Node, Parsed
 from kvnode.sidecar.variables import as_variables
 
 _LEADING_BOMS = re.compile(r"\ufeff(?<![^\r\n]\ufeff)\ufeff*+")
 """BOMs at the start of a line. The search is fastest if the pattern starts with a character."""
+_QUOTED = re.compile(r"""[^=]*+=[^\S\r\n]*+['"]""")
 _SINGLE_QUOTED = re.compile(r"[^=]*=[^\S\r\n]*'((?:\\.|[^'\\])*+)'", re.DOTALL)
 """In such a value, the parser turns two backslashes into one. Shells, Compose and Node don't."""
 _REFERENCE = re.compile(r"(?<![\\$])\$\{([\w.]+)\}|\$\{")
@@ -63,6 +64,8 @@ def parse(source: Input) -> Parsed:
         if _NO_NAME.match(name):
             parsed.invalid.append(FormatError(line, _NOT_ENV, text))
             continue
+        if not _QUOTED.match(text):
+            value = without_padding(value)
         if quoted := _SINGLE_QUOTED.match(text):
             value = quoted[1].replace("\\'", "'")
         elif "${" in value and not source.syntax_only:

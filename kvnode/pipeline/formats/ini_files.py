@@ -1,87 +1,247 @@
 """Reads INI files. A section is a map, and all values are text.
 
-Dialects differ, so little is interpreted: a value loses the quotes around it, but %(name)s and
-backslashes stay, and [DEFAULT] is a section like any other. An ambiguous line is refused.
+INI has no standard. PHP, git, MySQL, Go's ini package and Python's configparser disagree on quotes,
+backslashes, comments and indented lines. A value is accepted if it has one plausible reading, and
+is refused otherwise. %(name)s is text, and [DEFAULT] is a section like any other.
 """
 
 from __future__ import annotations
 
-import configparser
 import io
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 
-from kvnode.pipeline.formats.reading import FormatError
+from kvnode.pipeline.formats.reading import FormatError, without_padding
 from kvnode.pipeline.formats.tree import MAP, UNTYPED, Input, Node, Parsed
 
-_TOP = "\0"  # stands for the names before the first section; no text has this character
-_QUOTED = re.compile(r"""(["'])(?:(?!\1).)*+\1""")
-_AMBIGUOUS = {
-    # A colour such as #fff is no comment.
-    re.compile(
-        r"""(?x) .[ \t]*+ (?: ; | (["']) (?:(?!\1).)*+ \1 [;\#] )
-        | (?! .[ \t]*+ \#[0-9a-fA-F]{3,8}$ ) .*? [ \t][;\#]"""
-    ): "this line may end with a comment; move that, or put the value in quotes",
-    re.compile(
-        r"(?s).*?\n(?:\[[^\n\]]+\]|[^\n=:]*+(?:(?<![<>!~])=(?!=)|:(?!//)))"
-    ): "the next name or section is indented, so it would continue this value; align it",
-    re.compile(
-        r":[\w.:-]++ *="
-    ): "both : and = could end this name; write a [section], or a space after the colon",
-}
-"""The reason to refuse each form of what follows a name."""
+_SECTION = re.compile(r"\[(?P<name>.+?)\]\s*+(?:[;#].*)?")
+_ENTRY = re.compile(r"(?P<name>[^=:\[][^=:]*+)(?P<separator>[=:])(?P<value>.*)", re.DOTALL)
+_TRIPLE_QUOTES = '"""', "'''"
+_QUOTED = re.compile(
+    r"""(?: (?P<triple> "{3} | '{3} ) (?P<raw> .*? ) (?P=triple)
+        | " (?P<escaped> (?: [^"\\]++ | \\["\\] )*+ ) "
+        | (?P<quote> ["'] ) (?P<plain> (?: (?!(?P=quote)) . )*+ ) (?P=quote)
+    ) \s*+ (?P<comment> [;\#] .* )?""",
+    re.VERBOSE | re.DOTALL,
+)
+# The first two forms are skipped: words in quotes, and a colour such as #fff.
+_COMMENT = re.compile(
+    r"""(?<!\S) (?: "[^"]*+" | '[^']*+' )
+    | \A \s*+ \#[0-9a-fA-F]{3,8} (?= \s*+\Z | \s++[;\#] )
+    | (?P<comment> \A; | (?<=\s) [;\#] )""",
+    re.VERBOSE,
+)
+_OPENING_QUOTE = re.compile(r'(?<!\S)"')
+_WINDOWS_FOLDER = re.compile(r"(?:[A-Za-z]:|\.\.?|%\w+%|[^\\]*+\\(?:.*[^\s,;&|])?)\\")
+# A command's options and braces are no part of a name, as in `check --level=2 {args:all}`.
+_LIKE_ENTRY = re.compile(r"(?!-)(?:[^=:{( ]++| (?!-))++(?:(?<![<>!~])=(?!=)|:(?!//))")
+_SECTION_OF_PYTHON_TOOL = re.compile(
+    r"(?m)^\[(?:tox|testenv|(?:tool:)?pytest|flake8|options\.\w+)\b"
+)
+"""tox, pytest, flake8 and setuptools continue a value by indentation, and only by that."""
+
+_NOT_INI = "not INI: expected [SECTION] or NAME = VALUE; for a name without a value, write NAME ="
+_TWO_SEPARATORS = "both : and = could end this name; write a [section], or a space after the colon"
+_MAYBE_COMMENT = (
+    "this line may end with a comment; if ` ;` and ` #` start comments in this file, add "
+    "--inline-comments, or else put the value in quotes"
+)
+_INDENTED = (
+    "the next name or section is indented, so it would continue this value; align it, or if it is "
+    'a part of the value, put all of that between """ and """'
+)
+_UNCLEAR_QUOTES = (
+    "programs disagree on the quotes or backslashes in this value; put the text that is meant "
+    'between """ and """, where nothing is an escape'
+)
+_OPEN_QUOTE = (
+    "a quote is not closed in this line, and only some programs read on in the next; put the text "
+    'that is meant between """ and """'
+)
+_FINAL_BACKSLASH = (
+    "this value ends a line with a backslash, and only some programs read on in the next; join the "
+    "lines, or put the value in quotes to keep the backslash"
+)
 
 
-class _Parser(configparser.RawConfigParser):
-    """Puts its line before each name, which also keeps repeated names apart."""
+class _AmbiguousError(Exception):
+    """A value has several readings. The lines after it are not affected."""
 
-    SECTCRE = re.compile(r"\[(?P<header>.+?)\]\s*(?:[;#].*)?$")
-    # Any line matches, because listing invalid ones takes quadratic time. A value keeps its =.
-    OPTCRE = re.compile(r"(?P<option>.[^=:]*)(?P<vi>)(?P<value>.*)")
 
-    def __init__(self) -> None:
-        super().__init__(default_section="\n", interpolation=None)
-        self.line = 0
-        self.section_lines: list[int] = []
+@dataclass(slots=True)
+class _Statement:
+    """A section's header, or a name with its value.
 
-    def optionxform(self, optionstr: str) -> str:
-        return f"{self.line} {optionstr}"
+    text: its first line. Triple quotes may make that several.
+    indented: the lines that continue it, including blank ones.
+    is_followed: whether the line directly after it could be a part of its value.
+    """
 
-    def lines(self, text: str) -> Iterator[str]:
-        yield f"[{_TOP}]"
-        for self.line, content in enumerate(io.StringIO(text, newline=None), 1):
-            if len(self) - 1 > len(self.section_lines):  # the previous line has begun a section
-                self.section_lines.append(self.line - 1)
-            yield content.lstrip("\ufeff")
-        self.section_lines.append(self.line)
+    line: int
+    text: str
+    indented: list[str] = field(default_factory=list)
+    is_followed: bool = False
 
 
 def parse(source: Input) -> Parsed:
     """Errors: FormatError."""
-    parser = _Parser()
-    try:
-        parser.read_file(parser.lines(source.text))
-    except configparser.DuplicateSectionError as error:
-        reason = f"the section {error.section} is given twice; merge them, or remove one"
-        raise FormatError(parser.line, reason) from None
     parsed = Parsed()
+    values = _ValueReader(source)
     top: dict[str, Node] = {}
-    for section, section_line in zip(parser.sections(), parser.section_lines, strict=False):
-        entries = top if section == _TOP else {}
-        for numbered_name, rest in parser.items(section):
-            line, _, name = numbered_name.partition(" ")
-            if rest[:1] not in ("=", ":") or name[0] in "=:[":
-                raise FormatError(int(line), "not INI: expected [SECTION] or NAME = VALUE")
-            value = rest[1:].lstrip(" \t")
-            is_quoted = _QUOTED.fullmatch(value)
-            reasons = (reason for form, reason in _AMBIGUOUS.items() if form.match(rest))
-            if not (is_quoted or source.syntax_only) and (reason := next(reasons, "")):
-                parsed.invalid.append(FormatError(int(line), reason, f"{name} = {value}"))
+    sections: dict[str, Node] = {}
+    entries = top
+    for statement in _statements(source.text):
+        line = statement.line
+        if header := _SECTION.fullmatch(statement.text):
+            name, entries = header["name"].strip(" \t"), {}
+            if name in sections:
+                reason = f"the section {name} is given twice; merge them, or remove one"
+                raise FormatError(line, reason)
+            sections[name] = Node(MAP, entries, source.file, line)
+        elif entry := _ENTRY.fullmatch(statement.text):
+            try:
+                value = values.read(entry["separator"], entry["value"], statement)
+            except _AmbiguousError as error:
+                text = "\n".join([statement.text, *statement.indented])
+                parsed.invalid.append(FormatError(line, str(error), text))
             else:
-                value = value[1:-1] if is_quoted else value
-                parsed.put(entries, name, Node(UNTYPED, value, source.file, int(line)))
-        if section != _TOP:
-            parsed.put(top, section.strip(" \t"), Node(MAP, entries, source.file, section_line))
+                parsed.put(entries, entry["name"].rstrip(), Node(UNTYPED, value, source.file, line))
+        else:
+            raise FormatError(line, _NOT_INI)
+    for name, section in sections.items():
+        if section.value:  # many files list their sections with only comments, as a template
+            parsed.put(top, name, section)
     if top:
         parsed.roots.append(Node(MAP, top, source.file, line=1))
     return parsed
+
+
+def _statements(text: str) -> Iterator[_Statement]:
+    """Groups lines as configparser does, and keeps those in triple quotes together."""
+    lines = enumerate(io.StringIO(text, newline=None), 1)
+    entry: _Statement | None = None
+    entry_indent = entry_end = 0
+    for number, line in lines:
+        line = line.lstrip("\ufeff")  # as after `cat a.ini b.ini`
+        content, indent = line.strip(), len(line) - len(line.lstrip())
+        is_comment, is_header = content.startswith(("#", ";")), _SECTION.fullmatch(content)
+        if entry and content and not is_comment and indent > entry_indent:
+            entry.indented.append(content)
+            entry_end = number
+            continue
+        if entry and number == entry_end + 1:
+            entry.is_followed = bool(content) and not is_header
+        if entry and not content:
+            entry.indented.append("")
+        if is_comment or not content:
+            continue
+        if entry:
+            yield entry
+        if is_header:
+            entry = None
+            yield _Statement(number, content)
+        else:
+            whole = _through_triple_quotes(line.lstrip(), number, lines)
+            entry = _Statement(number, whole)
+            entry_indent, entry_end = indent, number + whole.count("\n")
+    if entry:
+        yield entry
+
+
+def _through_triple_quotes(first: str, number: int, lines: Iterator[tuple[int, str]]) -> str:
+    """Returns a line, and the next `lines` if it opens triple quotes. Errors: FormatError."""
+    entry = _ENTRY.fullmatch(first)
+    value = without_padding(entry["value"]) if entry else ""
+    quotes = value[:3]
+    if quotes not in _TRIPLE_QUOTES or quotes in value[3:]:
+        return first.rstrip()
+    parts = [first]
+    for _, line in lines:
+        parts.append(line)
+        if quotes in line:
+            return "".join(parts).rstrip()
+    raise FormatError(number, f"these triple quotes are never closed; end the value with {quotes}")
+
+
+class _ValueReader:
+    """Reads the values of one file."""
+
+    def __init__(self, source: Input) -> None:
+        self._source = source
+        self._is_for_python = bool(_SECTION_OF_PYTHON_TOOL.search(source.text))
+
+    def read(self, separator: str, written: str, statement: _Statement) -> str:
+        """`written` follows the separator. Errors: _AmbiguousError, FormatError."""
+        if self._source.syntax_only:
+            return written
+        if separator == ":" and re.match(r"[\w.:-]++ *+=", written):
+            raise _AmbiguousError(_TWO_SEPARATORS)
+        if not self._is_for_python:
+            _check_indented(statement.indented, separator)
+        quoted = _QUOTED.fullmatch(without_padding(written))
+        if quoted and not any(statement.indented):
+            if quoted["comment"] and not self._source.inline_comments:
+                raise _AmbiguousError(_MAYBE_COMMENT)
+            return _inside_quotes(quoted)
+        if self._source.inline_comments:
+            lines = [_before_comment(written), *map(_before_comment, statement.indented)]
+        elif _before_comment(written) != written:
+            raise _AmbiguousError(_MAYBE_COMMENT)
+        else:
+            lines = [written, *statement.indented]
+        value = "\n".join(map(without_padding, lines)).rstrip("\n")
+        if not self._is_for_python:
+            _check_backslashes(value, statement)
+        _check_quotes(value, statement.line)
+        return value
+
+
+def _inside_quotes(quoted: re.Match[str]) -> str:
+    """Errors: _AmbiguousError."""
+    escaped = quoted["escaped"]
+    if escaped is None:
+        return quoted["plain"] if quoted["raw"] is None else quoted["raw"]
+    # An escaped quote shows that the file has escapes. Without one, "\\host" may be a share.
+    if "\\" in escaped and '"' not in escaped:
+        raise _AmbiguousError(_UNCLEAR_QUOTES)
+    return "\\".join(part.replace('\\"', '"') for part in escaped.split("\\\\"))
+
+
+def _before_comment(text: str) -> str:
+    starts = (match.start() for match in _COMMENT.finditer(text) if match["comment"])
+    return text[: next(starts, len(text))]
+
+
+def _check_indented(lines: list[str], separator: str) -> None:
+    """Refuses a line that is probably indented by mistake. Errors: _AmbiguousError."""
+    for line in lines:
+        name = _LIKE_ENTRY.match(line)
+        # Among names that end with =, host:80 is an item of a list.
+        is_entry = name and (name[0][-1] in ("=", separator) or line[name.end() :][:1] in " \t")
+        if is_entry or _SECTION.fullmatch(line):
+            raise _AmbiguousError(_INDENTED)
+
+
+def _check_backslashes(value: str, statement: _Statement) -> None:
+    """For git and systemd, a final backslash joins two lines. Errors: FormatError."""
+    first, *others = value.split("\n")
+    # A value that starts in the line after its name is configparser's, which keeps backslashes.
+    followed = [first, *others][: None if statement.is_followed else -1] if first else []
+    if any(line.endswith("\\") and not _WINDOWS_FOLDER.fullmatch(line) for line in followed):
+        raise FormatError(statement.line, _FINAL_BACKSLASH)
+
+
+def _check_quotes(value: str, line: int) -> None:
+    """Accepts quotes around some of the words, as in a command: `"C:\\My App\\a.exe" --verbose`.
+
+    Errors: _AmbiguousError, FormatError.
+    """
+    if value.startswith(('"', "'", "`")):
+        quote, first_line = value[0], value.partition("\n")[0]
+        if first_line.replace("\\" + quote, "").count(quote) % 2:
+            raise FormatError(line, _OPEN_QUOTE)
+        if value.endswith(quote):
+            raise _AmbiguousError(_UNCLEAR_QUOTES)
+    elif value.count('"') % 2 and _OPENING_QUOTE.search(value):
+        raise FormatError(line, _OPEN_QUOTE)

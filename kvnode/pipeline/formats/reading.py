@@ -1,4 +1,4 @@
-"""What all readers share: their rows, their faults, and the limit on expansion."""
+"""What all readers share: their rows and faults, the limit on expansion, and the ends of values."""
 
 from __future__ import annotations
 
@@ -9,6 +9,11 @@ from msgspec import Struct
 
 from kvnode.pipeline.errors import NAN_ADVICE
 
+PADDING = (
+    " \t\r\n\xa0\xad\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a\u200b"
+    "\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u202f\u205f\u2060\u2066\u2067\u2068\u2069\u3000\ufeff"
+)
+"""The spaces and invisible marks that pasting leaves at the ends of a text."""
 _EXPANSION_FACTOR = 100
 _EXPANSION_BYTES = 8 << 20
 
@@ -76,6 +81,11 @@ class Allowance:
                 f"{_EXPANSION_FACTOR} times its size. If you trust a gzip file, decompress it with "
                 "`gzip -dc FILE > OUTPUT`, and import that file instead",
             )
+
+
+def without_padding(text: str) -> str:
+    """Returns the value of an unquoted setting. Its author can't see PADDING at its ends."""
+    return text.strip(PADDING)
 
 
 def line_at(text: str, position: int | None = None) -> int:

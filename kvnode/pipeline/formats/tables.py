@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import count, repeat
@@ -17,12 +17,13 @@ import msgspec
 
 from kvnode.client.recipes.key_codec import escape_name
 from kvnode.pipeline.formats import csv_rows
-from kvnode.pipeline.formats.csv_rows import PADDING, key_in
+from kvnode.pipeline.formats.csv_rows import key_in
 from kvnode.pipeline.formats.dumps import explain_error, locate_items
 from kvnode.pipeline.formats.key_template import KeyTemplate, describe_fields
-from kvnode.pipeline.formats.reading import FormatError, Row
+from kvnode.pipeline.formats.reading import PADDING, FormatError, Row, without_padding
 
 _JSON_ERRORS = msgspec.DecodeError, RecursionError
+_RECENT_LINES_MAX = 100_000  # of one row, and the empty rows before it
 _JOINED_ROWS = (
     "a field in quotes has tabs and newlines, so stray quotes may have joined several rows; "
     "export the table as CSV or JSONL"
@@ -59,6 +60,9 @@ def read_csv(
 ) -> Iterator[Row | FormatError]:
     """Reads all `lines`. `start` is a copy of the first ones. Errors: FormatError."""
     first_line, _, delimiter, is_spaced = csv_rows.find_header(start, template.needed_fields)
+    recent_lines: deque[str] = deque(maxlen=_RECENT_LINES_MAX)
+    if template.value_field is not None:
+        lines = _copied_to(recent_lines, lines)
     rows = csv_rows.parse_rows(lines, delimiter, is_spaced, first_line)
     line, cells = next((row for row in rows if not csv_rows.is_blank(row[1])), (0, []))
     if not cells:
@@ -85,7 +89,8 @@ def read_csv(
             if may_be_header and [csv_rows.name_in(c).casefold() for c in row] == folded_header:
                 raise _RowError("the header is repeated, as in concatenated files; remove it")
             if template.value_field is not None:
-                value = (_encode if template.exact else str.encode)(row[columns[-1]])
+                setting = _setting_in(row[columns[-1]], recent_lines)
+                value = _encode(setting) if template.exact else setting.encode()
             else:
                 fields.update(zip(header, row))  # noqa: B905
                 if unnamed:
@@ -97,6 +102,22 @@ def read_csv(
         except _RowError as error:
             if not csv_rows.is_blank(row):
                 yield FormatError(line, str(error), csv_rows.encode_row(row, delimiter))
+        recent_lines.clear()
+
+
+def _copied_to(copy: deque[str], lines: Iterable[str]) -> Iterator[str]:
+    for line in lines:
+        copy.append(line)
+        yield line
+
+
+def _setting_in(cell: str, row_lines: Iterable[str]) -> str:
+    """Only a cell in quotes keeps its padding. The parser doesn't say which cells had them."""
+    bare = without_padding(cell)
+    if bare == cell:
+        return cell
+    in_quotes = '"' + cell.replace('"', '""') + '"'
+    return cell if in_quotes in "".join(row_lines) else bare
 
 
 def _spans_rows(cell: str) -> bool:

@@ -18,6 +18,7 @@ from kvnode.client.recipes.key_codec import escape_name
 from kvnode.pipeline.errors import place
 from kvnode.pipeline.formats import detection, jsonl, tree
 from kvnode.pipeline.formats.reading import Allowance, FormatError, Row
+from kvnode.pipeline.formats.spring_profiles import choose_documents
 from kvnode.pipeline.formats.tree import LIST, MAP, NULL, Node
 from kvnode.pipeline.keys import key_below
 from kvnode.pipeline.source import python_data
@@ -30,7 +31,7 @@ from kvnode.pipeline.source.merging import Layer, Merged
 from kvnode.pipeline.source.options import STDIN, Files, ReadOptions
 from kvnode.pipeline.source.parsing.file_parser import EXTRACT_ROWS, FileParser
 from kvnode.pipeline.source.parsing.invisible_characters import check_name
-from kvnode.pipeline.source.parsing.settings import choose_documents, parse_settings
+from kvnode.pipeline.source.parsing.settings import parse_settings
 from kvnode.pipeline.source.parsing.table_hints import with_table_hint
 from kvnode.pipeline.source.problems import Problems
 from kvnode.pipeline.source.records import checks

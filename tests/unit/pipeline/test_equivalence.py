@@ -108,7 +108,8 @@ def test_formats_and_layers(seed: int, tmp_path: Path, monkeypatch: pytest.Monke
         for extension, text in texts(rng, keys).items():
             assert stored(saved("a", extension, text)) == keys, text
         sheet = StringIO()
-        csv.writer(sheet, delimiter=rng.choice(",;\t")).writerows([("k", "v"), *keys.items()])
+        writer = csv.writer(sheet, delimiter=rng.choice(",;\t"), quoting=csv.QUOTE_ALL)
+        writer.writerows([("k", "v"), *keys.items()])
         path = saved("a", "csv", sheet.getvalue())
         assert stored(path, key_template="{k}", value_field="v") == keys
 

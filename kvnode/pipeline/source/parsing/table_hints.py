@@ -18,7 +18,7 @@ from typing import Any
 
 from kvnode.pipeline.formats import csv_rows, detection
 from kvnode.pipeline.formats.key_template import FIELDS_MAX, describe_fields
-from kvnode.pipeline.formats.reading import FormatError
+from kvnode.pipeline.formats.reading import FormatError, without_padding
 from kvnode.pipeline.formats.tables import is_one_object, json_fields
 from kvnode.pipeline.source.decoding.text import Text
 
@@ -145,7 +145,7 @@ def _filled_columns(names: list[str], rows: list[_Row]) -> dict[str, list[str]]:
 
     def cell(row: _Row, name: str) -> str:
         value = row.get(name)
-        return str(value).strip(csv_rows.PADDING) if isinstance(value, str | bool) else ""
+        return without_padding(str(value)) if isinstance(value, str | bool) else ""
 
     usable = (name for name in names if name.isprintable() and _TEMPLATE_NAME.fullmatch(name))
     filled = (name for name in usable if all(cell(row, name) for row in rows))

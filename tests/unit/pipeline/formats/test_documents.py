@@ -103,7 +103,6 @@ VALID = [
             "DEFAULT/a": "%(b)s",
             "db/Host": "a ;b",
             "db/c": "#fff",
-            "e": "{}",
             "f/g": "\nx\ny>=1\nhttp://z?a=b",
         },
     ),

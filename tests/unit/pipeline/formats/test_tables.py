@@ -259,7 +259,7 @@ def test_a_named_encoding() -> None:
 @pytest.mark.parametrize(
     ("name", "text"),
     [
-        ("a.csv", "sku,Value,note\nport,80,\nhost, a,b"),
+        ("a.csv", 'sku,Value,note\nport,80 ,\nhost," a",b'),
         ("a.jsonl", '{"sku": "port", "Value": 80}\n{"sku": "host ", "Value": " a"}'),
     ],
 )
