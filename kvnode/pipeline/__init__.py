@@ -18,8 +18,8 @@ The modules beside them are what these folders share:
     changes, keys, stamp_text      changes and their counts; rules for keys; times and authors
     spool, private_file            temporary files that bound the memory; output files
     errors, argument_names         what a caller is told
-    prefix_counts                  counts keys for a hint, if that is permitted
-    warning_lines                  one line for each kind of warning
+    selection, prefix_counts       an option that selects nothing is an error
+    warning_lines                  one line for each kind of remark
 """
 
 from kvnode.base.extras import need

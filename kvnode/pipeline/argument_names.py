@@ -49,7 +49,7 @@ _ARGUMENTS = {
 _FLAG = re.compile(
     r"`[^`\n]*`|(?<![^\s(])(?P<flag>" + "|".join(_ARGUMENTS) + r")(?![\w-])"
     # A value is a number, a quoted text, a path, a variable or a format. Other words are prose.
-    r"""(?: (?P<value>[0-9]{1,20}\b|'[^'\n]*'(?:"'"'[^'\n]*')*|/[\w./=+-]*|[A-Z_][A-Z0-9_]+\b"""
+    r"""(?: (?P<value>[0-9]{1,20}\b|'[^'\n]*'(?:"'"'[^'\n]*')*+|/[\w./=+-]*|[A-Z_][A-Z0-9_]+\b"""
     r"|(?:jsonl?|env|files|consul|etcdctl|windows-1252|[Vv]alue)\b))?"
 )
 

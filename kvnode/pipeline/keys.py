@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import re
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Iterable, Sequence
+from typing import Self
 
 from kvnode.client.messages import Data, as_bytes
 from kvnode.client.recipes.key_codec import key_below as key_below
-from kvnode.client.recipes.key_codec import unescape_name
 from kvnode.pipeline.errors import OptionError, one_line
 from kvnode.pipeline.pattern_limits import with_time_limit
+from kvnode.pipeline.selection import OPTIONAL, is_required
 
 _DECEPTIVE = re.compile(
     r"""
@@ -21,14 +23,6 @@ _DECEPTIVE = re.compile(
     re.VERBOSE,
 )
 """Characters with which two different texts look the same in a review."""
-
-
-def key_names(key: bytes, prefix: bytes, exact: bool | None) -> tuple[str, ...]:
-    """Returns the path of a key below the prefix. `exact` says that its names are escaped."""
-    names = key.removeprefix(prefix).split(b"/")
-    return tuple(
-        (unescape_name(name) if exact else name).decode(errors="replace") for name in names
-    )
 
 
 def printable(data: bytes) -> str:
@@ -63,6 +57,9 @@ class KeyPatterns:
 
     A pattern is a name below the prefix. `*` and `**` match any text, including slashes. A pattern
     that ends with a slash matches everything in that folder.
+
+    bare: the given patterns, without OPTIONAL.
+    unmatched: each required one that `note_match` has seen no key for, with the starts of its keys.
     """
 
     _NAME_ENDINGS: tuple[bytes, ...] = (b"",)
@@ -70,11 +67,13 @@ class KeyPatterns:
     def __init__(self, prefix: bytes, patterns: Data | Iterable[Data]) -> None:
         if isinstance(patterns, Data):
             patterns = [patterns]
-        self.as_given = [*map(as_bytes, patterns)]
+        self.bare: list[bytes] = []
+        self.unmatched: dict[bytes, set[bytes]] = {}
         self.patterns: list[list[bytes]] = []
         """Patterns for whole keys, each as the literal parts between its wildcards."""
         self._origins: list[bytes] = []  # for each of `patterns`, the given one that it is from
-        for pattern in self.as_given:
+        for given in map(as_bytes, patterns):
+            pattern = given.removeprefix(OPTIONAL.encode())
             if not pattern or re.search(rb"[?\[{]", pattern):
                 raise OptionError(
                     f'cannot match "{printable(pattern)}": a pattern must not be '
@@ -89,12 +88,21 @@ class KeyPatterns:
             own = [[prefix + first, *rest] for first, *rest in names]
             self.patterns += own
             self._origins += [pattern] * len(own)
+            self.bare.append(pattern)
+            if is_required(os.fsdecode(given)):
+                self.unmatched[pattern] = {parts[0] for parts in own}
         self._starts = tuple({parts[0] for parts in self.patterns})  # they rule out most keys
         self._matching = with_time_limit(self._find_matching, "the patterns of keys")
 
     def __contains__(self, key: bytes) -> bool:
         """Errors: PipelineError if the patterns take too long."""
         return key.startswith(self._starts) and bool(self._matching(key))
+
+    def note_match(self, key: bytes) -> None:
+        """Records that the patterns which match this key select something."""
+        if self.unmatched and key.startswith(self._starts):
+            for pattern in self._matching(key):
+                self.unmatched.pop(pattern, None)
 
     def _find_matching(self, key: bytes) -> list[bytes]:
         pairs = zip(self._origins, self.patterns, strict=True)
@@ -122,32 +130,10 @@ class Exclusions(KeyPatterns):
 
     _NAME_ENDINGS = (b"", b"/*")
 
-    def __init__(self, prefix: bytes, patterns: Data | Iterable[Data]) -> None:
-        super().__init__(prefix, patterns)
-        self._unused = dict.fromkeys(self.as_given)
-
-    def note_match(self, key: bytes) -> None:
-        """Records that the patterns which match this key have a use."""
-        if self._unused:
-            for pattern in self._matching(key):
-                self._unused.pop(pattern, None)
-
-    def warnings(self, from_files: Container[bytes] = ()) -> list[str]:
-        """Names the patterns that have matched no key. A mistyped one protects nothing.
-
-        from_files: those of the patterns that a .kvnode.yml has set.
-        """
-        of_flag = [pattern for pattern in self._unused if pattern not in from_files]
-        of_files = [pattern for pattern in self._unused if pattern in from_files]
-        return [
-            f"{option.format(printable(b','.join(unused)))} matches no key that was read; it "
-            "takes keys below the prefix, and not files"
-            for option, unused in [
-                ("--exclude {}", of_flag),
-                ("exclude {} in .kvnode.yml", of_files),
-            ]
-            if unused
-        ]
+    @classmethod
+    def optional(cls, prefix: bytes, patterns: Iterable[bytes]) -> Self:
+        """Returns `bare` patterns that need not match."""
+        return cls(prefix, [OPTIONAL.encode() + pattern for pattern in dict.fromkeys(patterns)])
 
     def _names(self, prefix: bytes, pattern: bytes) -> list[bytes]:
         names = super()._names(prefix, pattern)

@@ -1,8 +1,7 @@
-"""Counts the keys of a prefix, for hints such as "there are no keys under shop/".
+"""Looks whether a prefix or a pattern selects keys, and for what may have been meant.
 
-A mistyped prefix causes no error, only an empty result. So this also looks for what may have been
-meant, such as /shop/. The user may lack the permission to count there. The hint is then omitted,
-and the command continues.
+A hint such as "/shop/ has 3" needs a count. The user may lack the permission to count there. The
+hint is then omitted, and the command continues.
 """
 
 from __future__ import annotations
@@ -10,11 +9,18 @@ from __future__ import annotations
 import warnings
 from contextlib import suppress
 
+from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
+from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
-from kvnode.pipeline.keys import printable
+from kvnode.pipeline.errors import OptionError
+from kvnode.pipeline.keys import KeyPatterns, printable
 from kvnode.pipeline.recorded_past import RecordedPast
+from kvnode.pipeline.selection import nothing_selected, unmatched_pattern
+from kvnode.pipeline.store_reader import AnyReader, despite_compactions, open_reader
+
+_TAKES_KEYS = "it takes keys below the prefix, and not files"
 
 
 def maybe_count(store: Client | RecordedPast, prefix: bytes, revision: int = 0) -> int | None:
@@ -23,6 +29,52 @@ def maybe_count(store: Client | RecordedPast, prefix: bytes, revision: int = 0) 
         with suppress(RequestError):
             return store.range(*prefix_range(prefix), revision=revision, count_only=True).count
     return None
+
+
+def require_matches(
+    patterns: KeyPatterns,
+    store: Client | RecordedPast,
+    prefix: bytes,
+    revision: When = 0,
+    option: str = "--exclude",
+) -> None:
+    """Raises OptionError if a required pattern matches no key that was noted, and no stored one.
+
+    Errors: also those of reading the store.
+    """
+
+    def search() -> None:
+        reader = open_reader(store, prefix, revision, keys_only=True)
+        for pattern in [*patterns.unmatched]:
+            if not _may_match(patterns, pattern, reader):
+                where = f"under {printable(prefix)}" if prefix else "in the store"
+                explanation = f"it matches no key {where}; {_TAKES_KEYS}"
+                raise unmatched_pattern(option, printable(pattern), explanation)
+
+    if patterns.unmatched:
+        despite_compactions(search, revision)
+
+
+def _may_match(patterns: KeyPatterns, pattern: bytes, reader: AnyReader) -> bool:
+    """Returns False only if the store was read, and has no key for the pattern."""
+    try:
+        for start in patterns.unmatched.get(pattern, ()):
+            for page in reader.pages(*prefix_range(start)):
+                for stored in page:
+                    patterns.note_match(stored.key)
+                    if pattern not in patterns.unmatched:
+                        return True
+    except RequestError as error:
+        if error.code != Code.PERMISSION_DENIED:
+            raise
+        return True
+    return pattern not in patterns.unmatched
+
+
+def empty_prefix(store: Client | RecordedPast, prefix: bytes, revision: int) -> OptionError:
+    """Returns the error for the prefix of an export or of a source, if it has no keys."""
+    explanation = f"at revision {revision}, {no_keys_text(store, prefix)}"
+    return nothing_selected(f"the prefix {printable(prefix)}", explanation)
 
 
 def warn_if_no_keys(store: Client, prefix: bytes) -> None:

@@ -36,19 +36,25 @@ def find_revision(client: Client | Excerpt, name: str, when: When) -> int:
     return client.revision_at(when)
 
 
-def open_reader(store: Client | RecordedPast, prefix: bytes, when: When) -> AnyReader:
+def open_reader(
+    store: Client | RecordedPast, prefix: bytes, when: When, keys_only: bool = False
+) -> AnyReader:
     """Returns a reader of a prefix at a revision or time, or at the newest one if `when` is 0."""
     if isinstance(store, RecordedPast):
         excerpt = store.excerpt(prefix, check_when("revision", when))
-        return StoreReader(excerpt, excerpt.revision)
-    return StoreReader(store, when)
+        return StoreReader(excerpt, excerpt.revision, keys_only)
+    return StoreReader(store, when, keys_only)
 
 
-def despite_compactions[T](read: Callable[[], T]) -> T:
+def despite_compactions[T](read: Callable[[], T], revision: When = 0) -> T:
     """Calls `read`, which starts at the newest revision, until no compaction interrupts it.
+
+    revision: if `read` starts at this one instead, another attempt can't help.
 
     Errors: PipelineError after ten attempts, and those of `read`.
     """
+    if revision:
+        return read()
     for _ in range(_ATTEMPTS):
         with suppress(CompactedReadError):
             return read()
@@ -113,11 +119,12 @@ class StoreReader[Store: Client | Excerpt]:
             yield from pages
 
     def pages_around(
-        self, keys: list[bytes], ranges: Mapping[bytes, bytes] = {}
+        self, keys: list[bytes], ranges: Mapping[bytes, bytes] = {}, skips_denied: bool = False
     ) -> Iterator[list[KeyValue]]:
         """Yields pages that contain those of the sorted `keys` that exist, and all of `ranges`.
 
-        ranges: the end of each range by its start. They must not overlap.
+        ranges: the end of each range by its start. Two must be disjoint, or one inside the other.
+        skips_denied: leave out each key and each range that the user may not read.
 
         A page is a whole range, so it may also contain other keys. Those need not be readable.
         """
@@ -128,10 +135,10 @@ class StoreReader[Store: Client | Excerpt]:
                 if key >= end:  # the previous range doesn't include it
                     starts.append(key)
                     end = ranges.get(key, key)
-        return self._pages_from(starts, ranges)
+        return self._pages_from(starts, ranges, skips_denied)
 
     def _pages_from(
-        self, starts: list[bytes], ends: Mapping[bytes, bytes]
+        self, starts: list[bytes], ends: Mapping[bytes, bytes], skips_denied: bool
     ) -> Iterator[list[KeyValue]]:
         """Each of the sorted `starts` is a single key, unless it is in `ends`."""
         while starts:
@@ -139,10 +146,13 @@ class StoreReader[Store: Client | Excerpt]:
             try:
                 page = self._pager.first_page(starts[0], end)
             except RequestError as error:
-                if error.code != Code.PERMISSION_DENIED or len(starts) == 1:
+                is_denied = error.code == Code.PERMISSION_DENIED
+                if is_denied and len(starts) == 1 and skips_denied:
+                    return
+                if not is_denied or len(starts) == 1:
                     raise
                 # A forbidden key may lie between ours. Halve the range until it is left out.
-                yield from self._pages_from(starts[: len(starts) // 2], ends)
+                yield from self._pages_from(starts[: len(starts) // 2], ends, skips_denied)
                 starts = starts[len(starts) // 2 :]
                 continue
             yield page.kvs

@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Any
 from kvnode.cli.fault import EXIT_INTERRUPTED, EXIT_PARTIAL, EXIT_UNKNOWN, Fault
 from kvnode.cli.flags import Args
 from kvnode.cli.output.stdio import report
-from kvnode.cli.pipeline.flags import shown_keys
+from kvnode.cli.pipeline.flags import shown_changes
 from kvnode.cli.pipeline.undo_hint import undo_command
 
 if TYPE_CHECKING:
     from kvnode.cli.pipeline.display import Display
+    from kvnode.client.client import Client
     from kvnode.pipeline import Plan
 
 
@@ -25,13 +26,13 @@ def safeguard_options(args: Args) -> dict[str, Any]:
     }
 
 
-def apply_plan(args: Args, plan: Plan, display: Display) -> None:
+def apply_plan(args: Args, plan: Plan, client: Client, display: Display) -> None:
     """Writes a plan, and prints what was written, also after a failure. Errors: Fault."""
     from kvnode.pipeline import PartialWriteError, UnknownOutcomeError
 
     safeguards = safeguard_options(args)
     if args.dry_run:
-        display.diff(plan, shown_keys(args, plan.prefix))
+        display.diff(plan, shown_changes(args, plan, client))
         plan.check(**safeguards)
         return
     if args.show_values or args.show_values_of:
@@ -62,4 +63,4 @@ def apply_plan(args: Args, plan: Plan, display: Display) -> None:
             undo = undo_command(
                 args, result.revisions, result.prefix, result.digest, atomic=not args.no_atomic
             )
-            display.result(result, plan.kept, undo if result.total else None)
+            display.result(result, plan, undo if result.total else None)

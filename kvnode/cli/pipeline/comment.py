@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import groupby
 
-from kvnode.cli.pipeline.plan_text import SIGNS, last_change_text, plan_text
+from kvnode.cli.pipeline.plan_text import SIGNS, last_change_text, note_lines, plan_text
 from kvnode.cli.pipeline.value_diff import (
     GAP,
     Line,
@@ -46,7 +46,8 @@ def comment_lines(plan: Plan, shown: ShownKeys) -> Iterator[str]:
     truncator = _Truncator()
     skipped = (f"skipped {problem}" for problem in plan.skipped[:_WARNINGS_MAX])
     warnings = [*plan.warnings[-_WARNINGS_MAX:], *skipped][:_WARNINGS_MAX]
-    remarks = [f"! Warning: {truncator.name(text)}" for text in warnings]
+    remarks = [truncator.name(line) for line in note_lines(plan, _WARNINGS_MAX)]
+    remarks += [f"! Warning: {truncator.name(text)}" for text in warnings]
     if more := len(plan.warnings) + len(plan.skipped) - len(warnings):
         remarks.append(f"! ... and {more:,} more warnings")
     size = len("\n".join(remarks).encode())

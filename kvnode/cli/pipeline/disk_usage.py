@@ -14,7 +14,7 @@ from kvnode.cli.fault import Fault
 from kvnode.cli.flags import Args, Flag, number
 from kvnode.cli.global_flags import client_command, connect
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
-from kvnode.cli.pipeline.flags import PREFIX, folder
+from kvnode.cli.pipeline.flags import TARGET_PREFIX, folder
 from kvnode.cli.pipeline.resources import CALL_SECONDS, open_display
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @client_command(
     "[FOLDER/]",
-    PREFIX,
+    TARGET_PREFIX,
     Flag("snapshot", "Read this snapshot instead of a running store", default=None, metavar="FILE"),
     number("depth", "List folders down to this many levels below the prefix", default=2, least=0),
     number("limit", "List only this many of the largest folders (0 = all)", default=20, least=0),

@@ -18,7 +18,13 @@ from kvnode.cli.message_flag import MESSAGE_LOST
 from kvnode.cli.output.progress_bar import ProgressBar
 from kvnode.cli.output.stdio import discard_output, report, report_warnings, write_line
 from kvnode.cli.pipeline.comment import comment_lines
-from kvnode.cli.pipeline.plan_text import SIGNS, last_change_text, other_keys_text, plan_text
+from kvnode.cli.pipeline.plan_text import (
+    SIGNS,
+    last_change_text,
+    note_lines,
+    other_keys_text,
+    plan_text,
+)
 from kvnode.cli.pipeline.value_diff import ShownKeys, value_lines
 from kvnode.client.results import KeyValue, Stamp
 from kvnode.pipeline import (
@@ -33,7 +39,7 @@ from kvnode.pipeline import (
     Usage,
     stamp_text,
 )
-from kvnode.pipeline.changes import shorten_keys
+from kvnode.pipeline.changes import FIRST_KEYS_MAX, shorten_keys
 from kvnode.pipeline.keys import printable
 
 _COLOURS = {"+": 32, "~": 33, "-": 31}
@@ -83,13 +89,15 @@ class Display(ProgressBar):
                     SIGNS[change.action], printable(change.key) + last_change_text(stamp)
                 )
                 self._write_values(change, shown, indent="    ")
+            for line in note_lines(plan):
+                write_line(line)
             write_line(plan_text(plan))
 
-    def result(self, result: Result, kept: int | None, undo_command: str | None) -> None:
+    def result(self, result: Result, plan: Plan, undo_command: str | None) -> None:
         """Prints what was written. A failure to print must not look like a failure to write."""
         self.remove_bar()
         try:
-            self._write_result(result, kept, undo_command)
+            self._write_result(result, plan, undo_command)
             sys.stdout.flush()
         except OSError as error:
             discard_output()
@@ -100,7 +108,7 @@ class Display(ProgressBar):
         if result.message_lost:
             report(MESSAGE_LOST)
 
-    def _write_result(self, result: Result, kept: int | None, undo_command: str | None) -> None:
+    def _write_result(self, result: Result, plan: Plan, undo_command: str | None) -> None:
         if self._as_json:
             fields = {
                 "revision": result.revision,
@@ -108,7 +116,7 @@ class Display(ProgressBar):
                 "revisions": result.revisions,
                 **_counts(result),
                 "unchanged": result.unchanged,
-                **_kept_field(kept),
+                **_plan_fields(plan),
                 "unknown": result.unknown,
                 "undo": undo_command,
                 "first_keys": _first_keys(result),
@@ -118,8 +126,10 @@ class Display(ProgressBar):
         if result.unknown and not result.total:
             return  # "0 added" could be false
         self._write_keys(result, len(result.first_keys))
+        for line in note_lines(plan, FIRST_KEYS_MAX):
+            write_line(line)
         write_line(
-            f"{_counts_text(result, kept)}, {result.unchanged:,} unchanged; "
+            f"{_counts_text(result, plan.kept)}, {result.unchanged:,} unchanged; "
             f"revision {result.revision}"
         )
         if undo_command:
@@ -304,7 +314,7 @@ def _write_json_diff(plan: Plan, shown: ShownKeys) -> None:
         return fields | _value_fields(change, shown)
 
     head = {"revision": plan.revision, **_counts(plan.summary), "unchanged": plan.unchanged}
-    _write_json_rows(head | _kept_field(plan.kept), "changes", starmap(row, plan.stamped_changes()))
+    _write_json_rows(head | _plan_fields(plan), "changes", starmap(row, plan.stamped_changes()))
 
 
 def _write_json_history(
@@ -338,7 +348,7 @@ def _blame_fields(stored: KeyValue) -> dict[str, object]:
 
 def _write_json_rows(head: dict[str, Any], name: str, rows: Iterable[object]) -> None:
     """Prints one JSON object with a line for each row, so that it is never all in memory."""
-    write_line(json.dumps(head | {name: []}).removesuffix("]}"))
+    write_line(_json(head | {name: []}).removesuffix("]}"))
     for row, following in pairwise(chain(rows, [None])):
         write_line(_json(row) + ("" if following is None else ","))
     write_line("]}")
@@ -378,8 +388,11 @@ def _counts(summary: Summary) -> dict[str, int]:
     return {"added": summary.added, "changed": summary.changed, "deleted": summary.deleted}
 
 
-def _kept_field(kept: int | None) -> dict[str, int]:
-    return {"kept": kept} if kept else {}
+def _plan_fields(plan: Plan) -> dict[str, object]:
+    """Returns those that are not empty."""
+    excluded = [_field("key", key) for key in plan.excluded]
+    fields = {"kept": plan.kept, "excluded": excluded, "notes": plan.notes}
+    return {name: value for name, value in fields.items() if value}
 
 
 def _counts_text(summary: Summary, kept: int | None = 0) -> str:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterable
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
@@ -13,7 +15,10 @@ from kvnode.cli.message_flag import MESSAGE
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
 
 if TYPE_CHECKING:
+    from kvnode.client.client import Client
+    from kvnode.pipeline import Plan
     from kvnode.pipeline.keys import KeyPatterns
+    from kvnode.pipeline.recorded_past import RecordedPast
 
 WHEN_HELP = "a revision, or a time such as 2027-01-05T12:00Z or 2h (ago)"
 
@@ -23,6 +28,12 @@ def _parse_max_deletes(text: str) -> str:
 
     parse_limit(text)
     return text
+
+
+def _parse_prefix(text: str) -> bytes:
+    if not text:
+        raise ValueError("it is empty, as from a variable that is not set, and would mean all keys")
+    return os.fsencode(text)
 
 
 def parse_documents(text: str | None) -> str | list[int | str] | None:
@@ -49,6 +60,8 @@ def key_or_folder(args: Args) -> tuple[bytes, bytes]:
     An argument is a folder only if it ends with a slash. The key /shop/ is in the folder /shop/.
     """
     argument = os.fsencode(single_argument(args))
+    if args.positional and not argument:
+        raise Fault("the argument is empty, as from a variable that is not set", EXIT_ARGS)
     return (b"", argument) if argument.endswith(b"/") else (argument, args.prefix)
 
 
@@ -62,6 +75,27 @@ def folder(args: Args, hint: str) -> bytes:
 def exclude_patterns(args: Args) -> list[bytes]:
     """Returns the patterns of --exclude."""
     return [] if args.exclude is None else os.fsencode(args.exclude).split(b",")
+
+
+def shown_changes(args: Args, plan: Plan, store: Client | RecordedPast) -> KeyPatterns | None:
+    """Like `shown_keys`. Errors: also OptionError if a pattern selects no key."""
+    shown = shown_keys(args, plan.prefix)
+    keys = chain(plan.excluded, (change.key for change in plan.changes()))
+    require_shown(shown, keys, store, plan.prefix)
+    return shown
+
+
+def require_shown(
+    shown: KeyPatterns | None, keys: Iterable[bytes], store: Client | RecordedPast, prefix: bytes
+) -> None:
+    """Raises OptionError if a pattern of `shown_keys` matches none of `keys`, and no stored key."""
+    from kvnode.client.messages import as_folder
+    from kvnode.pipeline.prefix_counts import require_matches
+
+    if shown and shown.unmatched:
+        for key in keys:
+            shown.note_match(key)
+        require_matches(shown, store, as_folder(prefix), option="--show-values-of")
 
 
 def shown_keys(args: Args, prefix: bytes) -> KeyPatterns | None:
@@ -81,14 +115,16 @@ def shown_keys(args: Args, prefix: bytes) -> KeyPatterns | None:
 PREFIX = Flag(
     "prefix", "The folder of keys to work on, such as /shop/", metavar="PREFIX", parse=os.fsencode
 )
+TARGET_PREFIX = PREFIX._replace(parse=_parse_prefix)
 EXCLUDE = Flag(
     "exclude",
-    "Keys below the prefix to leave alone, such as 'team/**'; comma-separated or repeated",
+    "Keys below the prefix to leave alone, such as 'team/**', or 'optional:team/**' if there may "
+    "be none; comma-separated or repeated",
     default=None,
     metavar="PATTERNS",
     repeats=True,
 )
-TARGET_FLAGS = (PREFIX, EXCLUDE, *PROGRESS_FLAGS)
+TARGET_FLAGS = (TARGET_PREFIX, EXCLUDE, *PROGRESS_FLAGS)
 REJECTS = Flag(
     "rejects",
     "List the skipped records in this file, outside the source",
@@ -128,6 +164,7 @@ FILE_FLAGS = (
         default=None,
         metavar="NAME",
     ),
+    switch("inline-comments", "In INI files, ` ;` and ` #` start a comment"),
     EXACT,
     LISTS,
     number(
@@ -148,7 +185,8 @@ FILE_FLAGS = (
     ),
     Flag(
         "ignore",
-        "Files to leave out, as in .gitignore; comma-separated or repeated",
+        "Files to leave out, as in .gitignore, or 'optional:local.yml' if there may be none; "
+        "comma-separated or repeated",
         default=None,
         metavar="PATTERNS",
         repeats=True,
@@ -186,7 +224,7 @@ SOURCE_FLAGS = (
         "Where the keys are in that store  [--prefix]",
         default=None,
         metavar="PREFIX",
-        parse=os.fsencode,
+        parse=_parse_prefix,
     ),
     when("source-at", "The revision or time to read in that store  [now]"),
     Flag("source-user", "User for that store", metavar="NAME[:PASSWORD]"),
@@ -209,7 +247,8 @@ SAFEGUARD_FLAGS = (
         "max-deletes",
         "Maximum keys to delete: a number, or a share such as 25%. Without it, "
         "a prune or a rollback may delete 20% of the keys: 200 of 1,000. A prefix with under 50 "
-        "keys may lose half of them, but at most 10. A revert has no default limit",
+        "keys may lose half of them, but at most 10. A list that only gets shorter doesn't "
+        "count. A revert has no default limit",
         default=None,
         metavar="LIMIT",
         parse=_parse_max_deletes,

@@ -15,6 +15,7 @@ from kvnode.cli.pipeline.flags import (
     WHEN_HELP,
     exclude_patterns,
     key_or_folder,
+    require_shown,
     shown_keys,
 )
 from kvnode.cli.pipeline.resources import open_cluster, open_cluster_or_archive
@@ -81,6 +82,8 @@ def history(args: Args) -> None:
         )
         filtered = args.since or args.until or args.author is not None
         nothing = "matches the filters" if filtered else "was found"
+        listed = (key for revision in listing.revisions for _, key in revision.first_keys)
+        require_shown(shown, listed, store, prefix)
         values = pipeline.history_values(store, listing) if shown else None
         display.history(listing, values, shown, f"no revision {nothing}{_scope_hint(key, prefix)}")
     reached_limit = bool(limit) and len(listing.revisions) == limit

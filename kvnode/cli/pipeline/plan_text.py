@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from kvnode.client.results import Stamp
 from kvnode.pipeline import Plan, stamp_text
+from kvnode.pipeline.keys import printable
 
 SIGNS = {"added": "+", "changed": "~", "deleted": "-"}
 
@@ -24,6 +27,17 @@ def other_keys_text(deleted: int, verb: str, kept: int | None) -> str:
     if kept:
         text += f", {kept:,} other {'key' if kept == 1 else 'keys'} kept (no --prune)"
     return text
+
+
+def note_lines(plan: Plan, keys_max: int | None = None) -> Iterator[str]:
+    """Yields the lines that precede the counts: the excluded keys of the source, and the notes."""
+    listed = plan.excluded[:keys_max]
+    for key in listed:
+        yield f"! {printable(key)}  (excluded, so it is not written)"
+    if more := len(plan.excluded) - len(listed):
+        yield f"! ... and {more:,} more excluded"
+    for note in plan.notes:
+        yield f"! {note}"
 
 
 def plan_text(plan: Plan) -> str:

@@ -15,23 +15,23 @@ from kvnode.cli.archive_flags import ARCHIVE_FLAGS, open_source
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_IO, Fault
 from kvnode.cli.flags import Args, Flag, command, positional, refuse_both, when
 from kvnode.cli.global_flags import GLOBAL, client_command, connect
-from kvnode.cli.output.stdio import report, report_warnings, write_line
+from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.pipeline.apply_plan import apply_plan, safeguard_options
 from kvnode.cli.pipeline.flags import (
     ALLOW_EMPTY_PARTS,
     EXCLUDE,
     FILE_FLAGS,
-    PREFIX,
     REJECTS,
     SAFEGUARD_FLAGS,
     SOURCE_FLAGS,
     TARGET_FLAGS,
+    TARGET_PREFIX,
     VALUE_FLAGS,
     WHEN_HELP,
     WRITE_FLAGS,
     exclude_patterns,
     parse_documents,
-    shown_keys,
+    shown_changes,
 )
 from kvnode.cli.pipeline.resources import CALL_SECONDS, open_cluster
 
@@ -45,7 +45,7 @@ _OBJECTS_PER_COLLECTION = 1_000_000
 """A source is a large tree without cycles, which Python's default of 700 would search often."""
 
 
-@command("[PATH|-]...", PREFIX, *FILE_FLAGS)
+@command("[PATH|-]...", TARGET_PREFIX, *FILE_FLAGS)
 def validate(args: Args) -> None:
     """Checks files as `kvnode import` would, without a server.
 
@@ -57,11 +57,12 @@ def validate(args: Args) -> None:
 
     With --format files, it also checks the syntax of each file, by its extension.
 
-    Exit status: 0 valid; 1 the schema is not usable; 3 invalid; 6 a file can't be read.
+    Exit status: 0 valid; 1 the schema is not usable; 3 invalid; 6 a file can't be read;
+    128 wrong flags or arguments, or an option selects nothing.
     """
     from kvnode import pipeline
 
-    with _reading_source(args):
+    with _source_faults(args), _rare_garbage_collection():
         validated = pipeline.validate(
             _files(args),
             prefix=args.prefix,
@@ -71,7 +72,8 @@ def validate(args: Args) -> None:
         )
     noun = "key" if validated.keys == 1 else "keys"
     write_line(f"valid; {validated.keys:,} {noun}")
-    report_warnings(validated.warnings)
+    for note in validated.notes:
+        write_line(note)
 
 
 @client_command(
@@ -128,7 +130,7 @@ def diff(args: Args) -> int:
             display.remarks(plan)
         else:
             plan = _plan_import(args, archive or client, display, args.at)
-        display.diff(plan, shown_keys(args, plan.prefix))
+        display.diff(plan, shown_changes(args, plan, archive or client))
         if plan.skipped:
             raise Fault("the diff is incomplete, because invalid records were skipped")
         try:
@@ -172,6 +174,9 @@ def import_command(args: Args) -> int:
 
     If config/db.yml has the line `pool: 20`, the key /shop/db/pool gets the value 20.
 
+    Each visible file of a folder is read or refused, unless you ignore it. An option that selects
+    nothing is an error.
+
     It reads the whole source, and then writes the keys that differ in one revision. After any
     failure, run the same command again. A plan is refused if a key that it compared has changed.
 
@@ -185,7 +190,8 @@ def import_command(args: Args) -> int:
             plan = _load_plan(args, client, display)
         if args.rejects is not None and not args.dry_run:
             plan.save_skipped(args.rejects)
-        apply_plan(args, plan, display)
+        with _source_faults(args):
+            apply_plan(args, plan, client, display)
     return EXIT_INPUT if plan.skipped else 0
 
 
@@ -193,12 +199,15 @@ def _plan_import(
     args: Args, client: Client | RecordedPast, display: Display, revision: When = 0
 ) -> Plan:
     from kvnode import pipeline
+    from kvnode.pipeline.selection import nothing_selected
 
     source: pipeline.Files | pipeline.Store
     with ExitStack() as stack:
         if args.source_endpoints is not None:
             positional(args, 0, "give either files or --source-endpoints, not both")
             for flag in _given_flags(args, FILE_FLAGS):
+                if flag == "--ignore":
+                    raise nothing_selected(flag, "a store has no files, and --exclude takes keys")
                 if flag != "--schema":
                     report(f"Note: {flag} is for files, and has no effect on another store")
             source = pipeline.Store(
@@ -208,7 +217,7 @@ def _plan_import(
             raise Fault(f"{given[0]} needs --source-endpoints", EXIT_ARGS)
         else:
             source = _files(args)
-        with _reading_source(args):
+        with _source_faults(args), _rare_garbage_collection():
             plan = pipeline.plan(
                 client,
                 source,
@@ -230,7 +239,7 @@ def _plan_import(
 def _load_plan(args: Args, client: Client, display: Display) -> Plan:
     from kvnode.pipeline import load_plan
 
-    given = args.positional or _given_flags(args, [PREFIX, EXCLUDE, REJECTS, *SOURCE_FLAGS])
+    given = args.positional or _given_flags(args, [TARGET_PREFIX, EXCLUDE, REJECTS, *SOURCE_FLAGS])
     if given:
         raise Fault(
             f"{given[0]} can't be used with --plan",
@@ -270,17 +279,26 @@ def _files(args: Args) -> Files:
         key_template=args.key_template,
         value_field=args.value_field,
         encoding=args.encoding,
-        ignore=args.ignore.split(",") if args.ignore else (),
+        inline_comments=args.inline_comments or None,
+        ignore=() if args.ignore is None else args.ignore.split(","),
     )
 
 
 @contextmanager
-def _reading_source(args: Args) -> Iterator[None]:
-    """Pauses the garbage collector, and turns a SourceError into a Fault."""
-    from kvnode.pipeline import SourceError
-
+def _rare_garbage_collection() -> Iterator[None]:
     thresholds = gc.get_threshold()
     gc.set_threshold(_OBJECTS_PER_COLLECTION)
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
+
+
+@contextmanager
+def _source_faults(args: Args) -> Iterator[None]:
+    """Turns a SourceError into a Fault."""
+    from kvnode.pipeline import SourceError
+
     try:
         yield
     except SourceError as error:
@@ -299,8 +317,6 @@ def _reading_source(args: Args) -> Iterator[None]:
         elif any(path.endswith("plan") for path in args.positional):
             hint = "`kvnode import --plan FILE` publishes a saved plan"
         raise Fault(error.flag_text, EXIT_IO if unreadable else EXIT_INPUT, hint) from None
-    finally:
-        gc.set_threshold(*thresholds)
 
 
 def _has_piped_input() -> bool:

@@ -58,7 +58,7 @@ def revert(args: Args) -> None:
             progress=display.progress,
         )
         display.remarks(plan)
-        apply_plan(args, plan, display)
+        apply_plan(args, plan, client, display)
 
 
 def _parse_revisions(text: str) -> range:
@@ -118,4 +118,4 @@ def rollback(args: Args) -> None:
             )
         if not isinstance(args.at, int):
             report(f"Note: {format_iso(args.at)} means revision {plan.source_revision}")
-        apply_plan(args, plan, display)
+        apply_plan(args, plan, client, display)

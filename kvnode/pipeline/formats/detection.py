@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
-from difflib import get_close_matches
 
 import msgspec
 
@@ -22,9 +20,6 @@ EXTENSIONS = {
     ".env": "env",
     ".properties": "properties",
 }
-_ALL_EXTENSIONS = EXTENSIONS | {".csv": "csv", ".tsv": "csv"}
-_FORMAT_WORDS = {end.removeprefix("."): format for end, format in _ALL_EXTENSIONS.items()}
-_TYPO_SIMILARITY = 0.85  # yam and jsn are typos, but ts and html are not
 _JSONL_START = re.compile(r'\s*\{[ \t]*"(key|value)(_b64)?"\s*:')
 _Fields = dict[str, msgspec.Raw]
 
@@ -34,19 +29,6 @@ def by_name(path: str) -> str | None:
     _, dot, extension = path.lower().rpartition(".")
     is_env = os.path.basename(path).startswith(".env.")  # such as .env.production
     return EXTENSIONS.get(dot + extension, "env" if is_env else None)
-
-
-def formats_in_name(path: str) -> Iterator[tuple[str, str]]:
-    """Yields each format that an extension of a file suggests, with the path before that extension.
-
-    eu/db.yml.j2 gives ("eu/db", "yaml"). Near variants such as .jsonc, .yml~ and .ymal count too.
-    """
-    for extension in re.finditer(r"\.([^./]*+)(?![^/]*/)", path):
-        text = extension[1].lower()
-        # Too many other words contain ini, such as mini and init.
-        words = [word for word in _FORMAT_WORDS if word in (text if word != "ini" else [text])]
-        for word in words or get_close_matches(text, _FORMAT_WORDS, cutoff=_TYPO_SIMILARITY):
-            yield path[: extension.start()], _FORMAT_WORDS[word]
 
 
 def is_csv(path: str) -> bool:

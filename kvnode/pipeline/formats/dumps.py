@@ -36,9 +36,9 @@ def read_consul(text: str) -> Iterator[Row | FormatError]:
     for line, _, item in locate_items(text, items):
         try:
             entry = _decode(item, _ConsulEntry, "a key and value", line)
-            warning = "Consul's flags are dropped, because keys have none" if entry.flags else ""
+            note = "Consul's flags are dropped, because keys have none" if entry.flags else ""
             if entry.value or not entry.key.endswith("/"):
-                yield Row(entry.key.encode(), entry.value or b"", line, 0, "key", warning)
+                yield Row(entry.key.encode(), entry.value or b"", line, 0, "key", note)
         except FormatError as error:
             yield error
 

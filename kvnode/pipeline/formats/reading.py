@@ -39,6 +39,7 @@ class Row(Struct, gc=False):
 
     naming: a "name" is relative, unless it starts with a slash. A "suffix" is always relative. A
         "key" is a whole key of another store, and so is a "leased" one.
+    note: a remark for the summary.
     """
 
     name: bytes
@@ -46,7 +47,7 @@ class Row(Struct, gc=False):
     line: int
     column: int = 0
     naming: Literal["name", "suffix", "key", "leased"] = "name"
-    warning: str = ""
+    note: str = ""
     metadata: bytes = b""
 
 

@@ -13,8 +13,9 @@ Both sides are sorted by key, so they are compared page by page, and neither mus
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import cache, partial
@@ -28,9 +29,11 @@ from kvnode.client.recipes.key_types import key_type
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.changes import Change, Summary, count_changes
 from kvnode.pipeline.keys import Exclusions, printable
-from kvnode.pipeline.planning.list_items import ListItems
+from kvnode.pipeline.planning.stale_keys import NO_LEFTOVERS, Leftovers, find_leftovers
+from kvnode.pipeline.prefix_counts import maybe_count
 from kvnode.pipeline.recorded_past import Excerpt
 from kvnode.pipeline.source.contents import Record
+from kvnode.pipeline.source.outline import Outline
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import AnyReader, StoreReader
 from kvnode.pipeline.warning_lines import WarningLines
@@ -38,7 +41,6 @@ from kvnode.pipeline.warning_lines import WarningLines
 _GUARD_OVERHEAD_BYTES = 32
 _STAYS_LEASED = "not written, and has a lease in the store, so it is deleted when that expires"
 _LOSES_LEASE = "leased in the store; writing it removes the lease"
-_EXCLUDED = "excluded, but in the source, so it is written"
 _LOSES_TYPES = (
     "{:,} of the values would not come back from an export as they were written, because this "
     "store keeps no types: it is etcd, or awaits `kvnode upgrade finish`; use --exact there"
@@ -56,7 +58,9 @@ class Target:
     exclusions: Exclusions
     prune: bool
     skip_existing: bool
-    list_items: ListItems = field(default_factory=ListItems)
+    outline: Outline = field(default_factory=Outline)
+    has_skipped: bool = False
+    """Whether invalid records were skipped. Each may have been a key that now looks stale."""
     spared: frozenset[bytes] = frozenset()
     """Keys that the source lacks only because they have a lease there."""
     has_ended: Callable[[int], bool] = lambda lease: False
@@ -64,17 +68,9 @@ class Target:
     retry could delete a key that the plan restores."""
 
     @property
-    def deletes(self) -> bool:
-        """Whether a key may be deleted because the source lacks it."""
-        return self.prune or bool(self.list_items)
-
-    def owns(self, stored: KeyValue) -> bool:
-        """Returns whether a key is deleted if the source lacks it, unless it is protected."""
-        if stored.key in self.spared:
-            return False
-        return self.prune or (
-            bool(self.list_items) and self.list_items.owns(stored.key, stored.value)
-        )
+    def deletes_stale_keys(self) -> bool:
+        """Whether an import without a prune may delete what its outline has no place for."""
+        return not (self.skip_existing or self.has_skipped)
 
 
 def existence_guards(changes: list[Change]) -> list[RangeGuard]:
@@ -101,7 +97,9 @@ def _addition(record: Record) -> Change:
     return Change(record.key, record.value, metadata=record.metadata)
 
 
-def _sections(records: Spool[Record], target: Target, reader: AnyReader) -> Iterator[_Section]:
+def _sections(
+    records: Spool[Record], target: Target, stale: Sequence[bytes], reader: AnyReader
+) -> Iterator[_Section]:
     """Yields at least one section. With prune, their ranges cover the whole prefix."""
     start, end = prefix_range(target.prefix)
     for page in records.pages():
@@ -109,13 +107,15 @@ def _sections(records: Spool[Record], target: Target, reader: AnyReader) -> Iter
         if target.prune:
             yield page, reader.pages(start, page_end)
         else:
-            items = target.list_items.ranges(start, page_end)
-            yield page, reader.pages_around([record.key for record in page], items)
+            keys = [record.key for record in page]
+            if between := stale[bisect_left(stale, start) : bisect_left(stale, page_end)]:
+                keys = sorted([*keys, *between])
+            yield page, reader.pages_around(keys)
         start = page_end
     if target.prune:
         yield [], reader.pages(start, end)
-    elif items := target.list_items.ranges(start, None):
-        yield [], reader.pages_around([], items)
+    elif rest := stale[bisect_left(stale, start) :]:
+        yield [], reader.pages_around([*rest])
     elif not records.item_count:
         yield [], reader.pages_around([start])  # an empty source still gets a revision
 
@@ -141,13 +141,45 @@ def _keeps_metadata(store: Client | Excerpt) -> bool:
     return isinstance(store, Client) and store.supports_metadata()
 
 
+def compare(
+    records: Spool[Record], target: Target, reader: AnyReader, progress: Progress
+) -> Comparison:
+    """Compares the source of an import, and without a prune also its outline."""
+    comparison = Comparison(records, target, reader, progress)
+    if target.prune or not target.outline:
+        return comparison
+    store = reader.client
+    count = (
+        maybe_count(store, target.prefix, reader.revision) if isinstance(store, Client) else None
+    )
+    if count == comparison.existing:  # as is usual, the prefix has no other keys
+        return comparison
+    leftovers = find_leftovers(
+        target.outline,
+        records,
+        target.prefix,
+        target.exclusions,
+        reader,
+        may_delete=target.deletes_stale_keys,
+        keeps_metadata=comparison.keeps_metadata(),
+    )
+    if leftovers == NO_LEFTOVERS:
+        return comparison
+    return Comparison(records, target, reader, progress, leftovers)
+
+
 class Comparison:
     """The difference between a source and its target. Creating it reads the store."""
 
-    _keys_per_warning = 1
+    _keys_per_remark = 1
 
     def __init__(
-        self, records: Spool[Record], target: Target, reader: AnyReader, progress: Progress
+        self,
+        records: Spool[Record],
+        target: Target,
+        reader: AnyReader,
+        progress: Progress,
+        leftovers: Leftovers = NO_LEFTOVERS,
     ) -> None:
         self.changes = Spool(list[Change])  # sorted by key
         self.summary = Summary()
@@ -156,12 +188,15 @@ class Comparison:
         self._records = records
         self.store = reader.client
         self._target = target
+        self.contradictions = leftovers.contradictions
+        self._stale = leftovers.stale
+        self._stale_keys = frozenset(leftovers.stale)
         self._guard_bytes = 0
-        self._warnings = WarningLines(self._keys_per_warning)
-        self._keeps_metadata = cache(partial(_keeps_metadata, self.store))
+        self._remarks = WarningLines(self._keys_per_remark)
+        self.keeps_metadata = cache(partial(_keeps_metadata, self.store))
         self._lost_types = 0
         done = 0
-        for page, stored in _read_ahead(_sections(records, target, reader)):
+        for page, stored in _read_ahead(_sections(records, target, self._stale, reader)):
             self._drop_unsupported_metadata(page)
             self._compare(page, stored)
             done += len(page)
@@ -184,38 +219,39 @@ class Comparison:
         """
         target = self._target
         reader = StoreReader(self.store, self.revision, stamps=True)
-        for records, pages in _read_ahead(_sections(self._records, target, reader)):
+        for records, pages in _read_ahead(_sections(self._records, target, self._stale, reader)):
             in_source = {record.key for record in records}
             for stored in chain.from_iterable(pages):
                 key = stored.key
                 if key in in_source or (
-                    target.owns(stored) and not stored.lease and key not in target.exclusions
+                    self._owns(key) and not stored.lease and key not in target.exclusions
                 ):
                     yield stored
 
-    def written_records(self) -> Iterator[Record]:
-        """Yields the source's record for each key that would be added or changed."""
-        records = iter(self._records)  # sorted like the changes, so one pass finds them all
-        for change in self.changes:
-            if change.action != "deleted":
-                yield next(record for record in records if record.key == change.key)
+    def remarks(self) -> list[str]:
+        """Names the keys whose leases matter to the outcome."""
+        return self._remarks.lines()
 
     def warnings(self) -> list[str]:
-        """Names the source's keys that seem to belong to someone else, and counts lost types."""
+        """Counts the types that the store can't keep."""
         is_lossy = self._lost_types and isinstance(self.store, Client)
-        return self._warnings.lines() + (
-            [_LOSES_TYPES.format(self._lost_types)] if is_lossy else []
-        )
+        return [_LOSES_TYPES.format(self._lost_types)] if is_lossy else []
+
+    def _owns(self, key: bytes) -> bool:
+        """Returns whether a key is deleted if the source lacks it, unless it is protected."""
+        if self._target.prune:
+            return key not in self._target.spared
+        return key in self._stale_keys
 
     def _drop_unsupported_metadata(self, records: list[Record]) -> None:
         typed = [record for record in records if record.metadata]
-        if typed and not self._keeps_metadata():
+        if typed and not self.keeps_metadata():
             for record in typed:
                 self._lost_types += key_type(record.metadata).needs_metadata
                 record.metadata = b""
 
-    def _warn(self, key: bytes, text: str) -> None:
-        self._warnings.add(printable(key), text)
+    def _remark(self, key: bytes, text: str) -> None:
+        self._remarks.add(printable(key), text)
 
     def _on_kept(self, stored: KeyValue) -> None:
         """Is called for each key that was read and stays, although the source lacks it."""
@@ -236,15 +272,13 @@ class Comparison:
                     changes.append(_addition(record))
                     record = next(remaining, None)
                 protected = stored.lease or key in exclusions  # these are never deleted
-                if protected:
-                    target.exclusions.note_match(key)
-                else:
+                if not protected:
                     covered.append(key)
                 if record is not None and record.key == key:
                     differs = (
                         record.value != stored.value
                         or stored.lease
-                        or (record.metadata != stored.metadata and self._keeps_metadata())
+                        or (record.metadata != stored.metadata and self.keeps_metadata())
                     )
                     if differs and not target.skip_existing:
                         changes.append(replacement(stored, record.value, 0, record.metadata))
@@ -252,9 +286,9 @@ class Comparison:
                         # The guard of a range skips leased and excluded keys.
                         self.guards.append(RangeGuard(key, b"", key_count=1))
                     if stored.lease:
-                        self._warn(key, _STAYS_LEASED if target.skip_existing else _LOSES_LEASE)
+                        self._remark(key, _STAYS_LEASED if target.skip_existing else _LOSES_LEASE)
                     record = next(remaining, None)
-                elif not protected and target.owns(stored):
+                elif not protected and self._owns(key):
                     changes.append(replacement(stored, None))
                 else:
                     foreign.add(key)
@@ -270,11 +304,6 @@ class Comparison:
     def _add(self, changes: list[Change]) -> None:
         self.changes.extend(changes)
         count_changes(self.summary, changes)
-        if self._target.exclusions.patterns:
-            for change in changes:
-                if change.key in self._target.exclusions:
-                    self._target.exclusions.note_match(change.key)
-                    self._warn(change.key, _EXCLUDED)
 
     def _guard_runs(self, keys: list[bytes], foreign: set[bytes]) -> None:
         """Guards each run of neighbouring compared keys.

@@ -10,7 +10,6 @@ import re
 from fractions import Fraction
 
 from kvnode.pipeline.errors import PipelineError
-from kvnode.pipeline.source.contents import SourceContents
 
 MaxDeletes = int | str | None
 """A number of keys, a share such as "25%", or None for the default."""
@@ -50,16 +49,10 @@ def check_empty_source(deleted: int, allow_empty: bool, needs_limit: bool) -> No
         )
 
 
-def check_default_limit(
-    deleted: int, existing: int, source: SourceContents, has_unused_pattern: bool
-) -> None:
+def check_default_limit(deleted: int, existing: int, is_piped: bool) -> None:
     """Raises PipelineError if a prune without a limit of its own looks like an accident."""
-    if source.piped:
+    if is_piped:
         raise _refusal(deleted, existing, "a pipe that breaks looks like a shorter source")
-    if has_unused_pattern:
-        raise _refusal(
-            deleted, existing, "a pattern to exclude matches no key, and may be mistyped"
-        )
     limit = _default_limit(existing)
     if deleted > limit:
         raise _refusal(deleted, existing, f"the default limit for this many keys is {limit:,}")

@@ -6,12 +6,13 @@ since. Only a key that the plan adds or changes has a value.
 
 It is text inside gzip, whose checksum detects a corrupt or truncated file:
 
-    kvnode plan 3           the version of the format
+    kvnode plan 4           the version of the format
     {"cluster_id": ...}     a `_PlanHead` in JSON, with bytes in base64
     {"keys": [...]}         a `_Page` in each further line
 
-Formats 1 and 2 have two lists instead: the `records` of the whole source, and the `reviewed` keys,
-each with the hashes of its stored and its planned state.
+Format 3 has only the keys of its numbered lists in place of an outline. Formats 1 and 2 have two
+lists in place of the pages: the `records` of the whole source, and the `reviewed` keys, each with
+the hashes of its stored and its planned state.
 
 The file is not signed. Whoever can write it decides what is published.
 """
@@ -29,7 +30,6 @@ import msgspec
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.planning.comparison import Target
-from kvnode.pipeline.planning.list_items import ListItems
 from kvnode.pipeline.planning.reviewed_state import (
     LastWrite,
     ReviewedKey,
@@ -39,9 +39,10 @@ from kvnode.pipeline.planning.reviewed_state import (
 )
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.source.options import PathName
+from kvnode.pipeline.source.outline import Outline
 from kvnode.pipeline.spool import Spool
 
-VERSION = 3
+VERSION = 4
 
 
 class _PlanHead(msgspec.Struct, forbid_unknown_fields=True):
@@ -52,8 +53,10 @@ class _PlanHead(msgspec.Struct, forbid_unknown_fields=True):
     prune: bool
     skip_existing: bool
     store_id: int | None = None  # since version 2
-    lists: list[bytes] = []  # since version 3
+    lists: list[bytes] = []  # only in version 3
     spared: list[bytes] = []  # since version 3
+    outline: Outline | None = None  # since version 4
+    has_skipped: bool = False  # since version 4
 
 
 class _Page(msgspec.Struct, forbid_unknown_fields=True):
@@ -82,12 +85,13 @@ def write_plan(path: PathName, target: Target, review: ReviewedState) -> None:
         cluster_id=review.cluster_id,
         revision=review.revision,
         prefix=target.prefix,
-        exclude=target.exclusions.as_given,
+        exclude=target.exclusions.bare,
         prune=target.prune,
         skip_existing=target.skip_existing,
         store_id=review.store_id,
-        lists=target.list_items.lists,
         spared=sorted(target.spared),
+        outline=target.outline,
+        has_skipped=target.has_skipped,
     )
     lines = chain([head], map(_Page, review.keys.pages()))
     with private_file(path) as raw, GzipFile("", "wb", compresslevel=1, fileobj=raw) as file:
@@ -113,19 +117,27 @@ def read_plan(path: PathName) -> tuple[Target, ReviewedState]:
                     f"formats up to {VERSION}; use one version to plan and to publish"
                 )
             head = msgspec.json.decode(file.readline(), type=_PlanHead)
-            keys = _read_keys(file) if version == VERSION else _read_keys_of_format_2(file)
+            keys = _read_keys(file) if version >= 3 else _read_keys_of_format_2(file)
     except BadGzipFile, EOFError, zlib.error, msgspec.DecodeError, UnicodeError, OverflowError:
         raise corrupted from None
-    exclusions = Exclusions(head.prefix, head.exclude)
     target = Target(
         head.prefix,
-        exclusions,
+        Exclusions.optional(head.prefix, head.exclude),
         head.prune,
         head.skip_existing,
-        ListItems(head.lists),
+        _outline_of_format_3(head.lists, keys) if head.outline is None else head.outline,
+        head.has_skipped,
         frozenset(head.spared),
     )
     return target, ReviewedState(head.cluster_id, head.store_id, head.revision, keys)
+
+
+def _outline_of_format_3(lists: list[bytes], keys: Iterable[ReviewedKey]) -> Outline:
+    """Returns an outline that deletes what the plan did, and that no key contradicts."""
+    if not lists:
+        return Outline()
+    deleted = {reviewed.key for reviewed in keys if reviewed.value is None and not reviewed.is_kept}
+    return Outline(lists={key + b"/": 0 for key in lists}, removed=deleted)
 
 
 def _read_keys(lines: Iterable[bytes]) -> Spool[ReviewedKey]:

@@ -44,30 +44,31 @@ from kvnode.pipeline.errors import (
     check_revision,
     check_switches,
     check_when,
-    place,
 )
 from kvnode.pipeline.keys import Exclusions, printable
-from kvnode.pipeline.planning.comparison import Comparison, Target
+from kvnode.pipeline.planning.comparison import Comparison, Target, compare
 from kvnode.pipeline.planning.deletion_limits import (
     MaxDeletes,
     check_default_limit,
     check_empty_source,
     check_limit,
 )
-from kvnode.pipeline.planning.list_items import ListItems
 from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
 from kvnode.pipeline.planning.rollback import Rollback
+from kvnode.pipeline.planning.stale_keys import check_contradictions, loses_data
 from kvnode.pipeline.planning.stored_numbers import with_stored_numbers
 from kvnode.pipeline.planning.writer import ChangeWriter, check_atomic_patterns, check_atomic_size
-from kvnode.pipeline.prefix_counts import maybe_count, prefix_hint
+from kvnode.pipeline.prefix_counts import empty_prefix, maybe_count, prefix_hint, require_matches
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
-from kvnode.pipeline.source.contents import SourceContents
-from kvnode.pipeline.source.kinds import Source, Store, is_nested, read_source, read_store, shape_of
-from kvnode.pipeline.source.options import PathName
-from kvnode.pipeline.source.schema import Schema
+from kvnode.pipeline.source.contents import Record, SourceContents
+from kvnode.pipeline.source.kinds import Source, Store, is_nested, read_keys, read_source, shape_of
+from kvnode.pipeline.source.options import OPTIONS_FILE, PathName, ReadOptions
+from kvnode.pipeline.source.outline import Outline
+from kvnode.pipeline.source.schema import Schema, load_schema
+from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import StoreReader, despite_compactions, open_reader
 
 RETRIES_MAX = 5
@@ -100,14 +101,16 @@ def plan(
         read like the same JSON file. NaN is refused. Write a data frame to a JSONL file first, and
         pass `Files` with a `key_template`.
     prefix: the folder that the keys go to. A missing final slash is added.
-    prune: delete the keys under the prefix that the source lacks, except leased keys. `apply`
-        refuses to delete a key that a file may have held, if that file gave no keys. The former
-        items of a numbered list are deleted in the same way, also without `prune`.
-    exclude: patterns of keys that are never deleted, such as "team/**". Those in a source
-        directory's .kvnode.yml are added.
+    prune: delete the keys under the prefix that the source lacks, except leased keys. Without it,
+        only a list's former items are deleted, the key that a layer's null names, and a stored {},
+        [] or null where the source has a map. `apply` refuses if another key contradicts the
+        source's tree.
+    exclude: patterns of keys that are neither written nor deleted, such as "team/**". Those in a
+        source directory's .kvnode.yml are added. One that starts with a name must match a key,
+        unless it is written as in "optional:team/**".
     skip_existing: keep the value of each key that exists.
     override: later files are layers over earlier ones. The later value wins, and null removes.
-        `apply` refuses to write a key if a later layer gave no keys, and may have held it.
+        With this or `prune`, a file without keys is an error.
     exact, lists, json_depth: how nested data and files become keys, as for `Files`. With `exact`,
         every mapping is nested data, such as the result of `Mirror.nested(exact=True)`.
     skip_invalid: leave out invalid records, and list them in `Plan.skipped`.
@@ -117,7 +120,8 @@ def plan(
     schema: a JSON Schema that the whole source must match, or the path of one.
     progress: called with a stage's name, the keys done, and their total or None.
 
-    Errors: SourceError with all problems in the source, PipelineError, and the client's errors.
+    Errors: SourceError with all problems in the source, OptionError if an option selects nothing,
+    PipelineError, and the client's errors.
     """
     check_switches(prune=prune, skip_existing=skip_existing, skip_invalid=skip_invalid)
     prefix = as_folder(prefix)
@@ -128,27 +132,56 @@ def plan(
             "--prune would delete the keys of skipped records, so it cannot be "
             "used with --on-error skip"
         )
-    exclusions = Exclusions(prefix, exclude)
-    contents = read_source(
-        source,
-        exclusions,
+    given = Exclusions(prefix, exclude)
+    options = ReadOptions(
         prefix,
+        max_record_bytes,
         progress,
+        shape_of(exact, lists, json_depth),
         override=override,
+        prune=prune,
         skip_invalid=skip_invalid,
-        max_record_bytes=max_record_bytes,
-        schema=schema,
-        shape=shape_of(exact, lists, json_depth),
+        checks_files=schema is not None,
+        schema=load_schema(schema),
     )
+    contents = read_source(source, given, options)
     if isinstance(source, Mapping) and is_nested(source, exact):
         contents = _with_stored_numbers(contents, client, prefix, revision)
-    # A skipped record may have been a list's item.
-    owns_items = not (prune or skip_existing or contents.problems)
-    list_items = ListItems(contents.lists if owns_items else ())
-    if (prune or list_items) and contents.exclude:  # otherwise they could only cause warnings
-        exclusions = Exclusions(prefix, dict.fromkeys(exclusions.as_given + contents.exclude))
-    target = Target(prefix, exclusions, prune, skip_existing, list_items)
+    contents, exclusions = _hold_back(contents, given, client, options, revision)
+    has_skipped = bool(contents.problems)
+    target = Target(prefix, exclusions, prune, skip_existing, contents.outline, has_skipped)
     return Plan(client, contents, target, revision, progress)
+
+
+def _hold_back(
+    contents: SourceContents,
+    given: Exclusions,
+    client: Client | RecordedPast,
+    options: ReadOptions,
+    revision: When,
+) -> tuple[SourceContents, Exclusions]:
+    """Returns a source without its excluded keys, and all patterns. Errors: OptionError."""
+    prefix = options.prefix
+    own = Exclusions(prefix, contents.exclude)
+    exclusions = Exclusions.optional(prefix, given.bare + own.bare)
+    if not exclusions.patterns:
+        return contents, exclusions
+    records, excluded = Spool(list[Record]), [*contents.excluded]
+    for page in contents.records.pages():
+        held_back = dict.fromkeys(record.key for record in page if record.key in exclusions)
+        records.extend([record for record in page if record.key not in held_back])
+        excluded += held_back
+    for key in excluded:
+        given.note_match(key)
+        own.note_match(key)
+    # Before the first import, the keys that a pattern is to protect can't be there yet. But without
+    # a prune, the flag can only be meant for keys of the source.
+    is_first_import = maybe_count(client, prefix) == 0
+    if not (is_first_import and options.prune):
+        require_matches(given, client, prefix, revision)
+    if not is_first_import:
+        require_matches(own, client, prefix, revision, option=f"{OPTIONS_FILE}: exclude")
+    return replace(contents, records=records, excluded=excluded), exclusions
 
 
 def _with_stored_numbers(
@@ -158,7 +191,7 @@ def _with_stored_numbers(
         reader = open_reader(client, prefix, revision)
         return replace(contents, records=with_stored_numbers(contents.records, reader))
 
-    return read() if revision else despite_compactions(read)
+    return despite_compactions(read, revision)
 
 
 def load_plan(client: Client, path: PathName, *, progress: Progress = no_progress) -> Plan:
@@ -200,13 +233,14 @@ def plan_rollback(
             "`kvnode history` lists the revisions"
         )
     target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
-    past = read_store(Store(archive or client, revision=to), target.exclusions, prefix, progress)
+    past = read_keys(Store(archive or client, revision=to), target.exclusions, prefix, progress)
+    require_matches(target.exclusions, client, prefix)
+    past = replace(past, excluded=[])
     target = replace(target, spared=past.leased_keys)
     rollback = Plan(client, past, target, revision=0, progress=progress, comparison_type=Rollback)
-    if rollback.is_empty:  # this replaces the warning about the empty source
+    if rollback.is_empty and not rollback.warnings:
         hint = prefix_hint(client, rollback.prefix)
-        skipped_keys = rollback.warnings[len(past.warnings) :]
-        rollback.warnings = skipped_keys or [
+        rollback.warnings = [
             f"there is no key under {printable(rollback.prefix)} to roll back"
             + (f", but {hint}" if hint else "; a rollback works on a folder, and not on one key")
         ]
@@ -230,9 +264,13 @@ def plan_since(
     prefix = as_folder(prefix)
     target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
     since = check_when("since", since)
-    contents = read_store(Store(client), target.exclusions, prefix, progress)
+    contents = read_keys(Store(client), target.exclusions, prefix, progress)
+    require_matches(target.exclusions, archive or client, prefix, since)
     target = replace(target, spared=contents.leased_keys)
-    return Plan(archive or client, contents, target, since, progress)
+    changes = Plan(archive or client, replace(contents, excluded=[]), target, since, progress)
+    if prefix and contents.is_empty and not changes.summary:
+        raise empty_prefix(client, prefix, contents.revision)
+    return changes
 
 
 def plan_revert(
@@ -267,6 +305,7 @@ def plan_revert(
             "the digest differs, so this undo was made for another cluster or another change; "
             "check --endpoints and the context. `kvnode history` shows what happened here"
         )
+    require_matches(target.exclusions, client, prefix)
     target = replace(target, has_ended=cache(lambda lease: client.time_to_live(lease).ttl < 0))
     return Plan(client, steps, target, revision=0, progress=progress, comparison_type=Reversal)
 
@@ -292,8 +331,11 @@ class Plan:
     kept: without prune, how many other keys the prefix has. 0 with prune and for a revert. None for
         a backup archive, and without permission to count them.
     leased: how many keys were left out of the source because they have a lease.
+    excluded: the keys of an import's source that were held back, because they are excluded.
     skipped: the invalid records that were left out.
-    warnings: warnings about input that was accepted.
+    notes: further lines for the summary of an import, such as that a key loses its lease.
+    warnings: that the store can't keep the types of some values. For a revert or a rollback, also
+        the keys that it leaves out.
     result: what the last `apply` wrote, even if it failed or was interrupted. None before that.
     """
 
@@ -323,10 +365,12 @@ class Plan:
         self.kept: int | None = self._count_kept()
         self.result: Result | None = None
         self.leased: int = contents.leased
+        self.excluded: list[bytes] = contents.excluded
         self.skipped: list[Problem] = contents.problems
-        self.warnings: list[str] = [*contents.warnings, *self._comparison.warnings()]
-        if self.summary and not review:
-            self.warnings += self._exclusion_warnings()
+        remarks = [*contents.notes, *self._comparison.remarks()]
+        is_undo = comparison_type is not Comparison
+        self.notes: list[str] = [] if is_undo else remarks
+        self.warnings: list[str] = (remarks if is_undo else []) + self._comparison.warnings()
 
     def __repr__(self) -> str:
         return f"<Plan for {printable(self.prefix)} at revision {self.revision}: {self.summary}>"
@@ -420,7 +464,7 @@ class Plan:
         atomic: all changes become visible at one revision. False allows any size.
         max_deletes: the limit on deleted keys: a number, or a percentage such as "25%". By default
             a prune may delete half of up to 20 keys, 10 of up to 50 keys, and a fifth of more keys.
-            If the source is a pipe, the default is 0.
+            If the source is a pipe, the default is 0. A list that only gets shorter doesn't count.
         allow_empty_source: accept tables and JSONL files without rows, and prune their former
             rows. A source without any key also needs `max_deletes`, except in a rollback.
         if_revision: write only if the compared keys are as they were at this revision. Pass
@@ -490,24 +534,6 @@ class Plan:
             reason = reason_of(writer.uncertain_error or error)
             raise kind(f"{outcome}: {reason}", result) from error
 
-    def _check_empty_files(self, comparison: Comparison) -> None:
-        """A failed `sops -d` leaves an empty file, which must not replace a password."""
-        for change in comparison.changes if self._contents.empty_files else ():
-            if change.previous and (path := self._contents.empty_files.get(change.key)):
-                raise PipelineError(
-                    f"{place(path)}: it is empty, and would replace a value that is not; "
-                    "if that is intended, add --allow-empty"
-                )
-
-    def _exclusion_warnings(self) -> list[str]:
-        unmatched = self._target.exclusions.warnings(from_files=self._contents.exclude)
-        if not unmatched or self.source_revision or self._comparison_type is Reversal:
-            return unmatched
-        if not self._target.deletes:  # the prefix's other keys were not read
-            return ["--exclude has no effect without --prune; to leave out files, use --ignore"]
-        # A prune may protect a folder that is still empty. That matters only if keys are at risk.
-        return unmatched if self.summary.deleted else []
-
     def _count_kept(self) -> int | None:
         if self._target.prune or self._comparison_type is Reversal:
             return 0
@@ -531,11 +557,13 @@ class Plan:
     def _compare(self, revision: When = 0) -> Comparison:
         def read() -> Comparison:
             reader = open_reader(self._client, self._target.prefix, revision)
+            if self._comparison_type is Comparison:
+                return compare(self._contents.records, self._target, reader, self._progress)
             return self._comparison_type(
                 self._contents.records, self._target, reader, self._progress
             )
 
-        return read() if revision else despite_compactions(read)
+        return despite_compactions(read, revision)
 
     def _reviewed(self, comparison: Comparison, atomic: bool) -> Comparison:
         """Checks a saved plan's review. Returns `comparison`, or a new one after a compaction."""
@@ -555,18 +583,11 @@ class Plan:
         check_switches(atomic=safeguards.atomic, allow_empty_source=safeguards.allow_empty_source)
         if safeguards.if_revision is not None:
             self._check_since(comparison, safeguards.atomic, safeguards.if_revision)
-        if not safeguards.allow_empty_source:
-            self._check_empty_files(comparison)
-        deleted = (change.key for change in comparison.changes if change.action == "deleted")
-        # A file that is only `admins: []` gives no keys, but does say that the items must go.
-        emptied = ListItems(key for key, count in self._contents.lists.items() if not count)
-        self._contents.keyless_files.check(
-            self.prefix,
-            deleted=(key for key in deleted if self._target.prune or key not in emptied),
-            written=((record.key, record.file) for record in comparison.written_records()),
-            # For an empty source, the next check names all flags that are missing.
-            allow_empty=safeguards.allow_empty_source or not self._contents.records.item_count,
-        )
+        # For an empty source, the check of its deletions names all flags that are missing.
+        is_emptied = comparison.summary.deleted and not self._contents.records.item_count
+        if not (safeguards.allow_empty_source or is_emptied):
+            self._contents.refuse_empty(comparison.changes)
+        check_contradictions(comparison.contradictions)
         self._check_deletions(comparison, safeguards, deleted_before)
         if safeguards.atomic:
             check_atomic_size(comparison)
@@ -580,20 +601,20 @@ class Plan:
         `deleted_before` counts what earlier attempts of this `apply` have deleted. Without it, each
         retry after a conflict could use up the whole limit again.
         """
-        limit = safeguards.max_deletes
-        deleted = deleted_before + comparison.summary.deleted
+        limit, target, is_piped = safeguards.max_deletes, self._target, self._contents.piped
+        deleted = deleted_before + _counted_deletions(comparison, target.outline, is_piped)
         existing = self._contents.records.item_count
-        if self._target.deletes:
-            compared = comparison.prunable if self._target.prune else comparison.existing
+        is_revert = self._comparison_type is Reversal
+        if not is_revert:
+            compared = comparison.prunable if target.prune else comparison.existing
             existing = deleted_before + compared
-        if deleted and self._target.deletes and not self._review:
+        if deleted and not is_revert and not self._review:
             if not self._contents.records.item_count:
                 # A nightly job always allows empty parts, so that flag alone confirms nothing.
                 needs_limit = limit is None and self._comparison_type is not Rollback
                 check_empty_source(deleted, safeguards.allow_empty_source, needs_limit)
             elif limit is None:
-                is_mistyped = self._target.prune and bool(self._target.exclusions.warnings())
-                check_default_limit(deleted, existing, self._contents, is_mistyped)
+                check_default_limit(deleted, existing, is_piped)
         if limit is not None:
             check_limit(deleted, existing, limit)
 
@@ -606,6 +627,13 @@ class Plan:
             return
         reviewed = self._comparison if revision == self.revision else self._compare(revision)
         review_of(reviewed).check(comparison, atomic)
+
+
+def _counted_deletions(comparison: Comparison, outline: Outline, is_piped: bool) -> int:
+    if not (outline and comparison.summary.deleted):
+        return comparison.summary.deleted
+    deletions = (change for change in comparison.changes if change.action == "deleted")
+    return sum(loses_data(deletion, outline, is_piped) for deletion in deletions)
 
 
 def _outcome(result: Result, planned: int) -> str:

@@ -114,22 +114,21 @@ def read_steps(
                 step = _Step(_state(before.get(key)), _state(after.get(key)))
                 value = msgspec.msgpack.encode(step)
                 sorter.add([Record(key, value, file=0, line=0, column=0)], len(key) + len(value))
-    contents = SourceContents(sorter.finish())
+    records = sorter.finish()
     where = f" {'named' if only_key else 'under'} {printable(name)}" if name else ""
     if not with_changes:
         raise PipelineError(
             f"there is nothing to revert: no key{where} was changed then; "
             "`kvnode history` lists the revisions"
         )
-    if not contents.records.item_count:
+    if not records.item_count:
         raise PipelineError(
             "there is nothing to revert: --exclude leaves out every key that was changed"
         )
     warnings = WarningLines()
     for span in filter(with_changes.isdisjoint, ranges):
         warnings.add(f"revision {span[0]}", f"it changed no key{where}, so it is not reverted")
-    contents.warnings.extend(warnings.lines())
-    return contents, digest
+    return SourceContents(records, notes=warnings.lines()), digest
 
 
 def _ranges(revisions: Revisions) -> list[range]:
@@ -195,7 +194,7 @@ def _lease_change(wanted: _State, lease: int) -> str:
 class Reversal(Comparison):
     """Compares the records of `read_steps` with the store. Errors: ConflictError."""
 
-    _keys_per_warning = NAMED_KEYS_MAX
+    _keys_per_remark = NAMED_KEYS_MAX
 
     def __init__(
         self,
@@ -227,14 +226,14 @@ class Reversal(Comparison):
             if wanted is not None:
                 _, old_lease, _ = wanted
                 if old_lease and self._target.has_ended(old_lease):
-                    self._warn(key, _LEASE_ENDED)
+                    self._remark(key, _LEASE_ENDED)
                     wanted = None
             if _state(stored) == wanted:
                 continue
             if _state(stored) == step.after and not step.disturbed:
                 value, lease, metadata = wanted or (None, 0, b"")
                 if lease != (stored.lease if stored else 0):
-                    self._warn(key, _lease_change(wanted, lease))
+                    self._remark(key, _lease_change(wanted, lease))
                 changes.append(
                     replacement(stored, value, lease, metadata)
                     if stored

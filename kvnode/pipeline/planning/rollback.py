@@ -18,7 +18,7 @@ from kvnode.pipeline.store_reader import AnyReader
 class Rollback(Comparison):
     """The target's `spared` keys are those that had a lease at the revision to return to."""
 
-    _keys_per_warning = NAMED_KEYS_MAX
+    _keys_per_remark = NAMED_KEYS_MAX
 
     def __init__(
         self, records: Spool[Record], target: Target, reader: AnyReader, progress: Progress
@@ -26,11 +26,11 @@ class Rollback(Comparison):
         self._absent = {key for key in target.spared if key not in target.exclusions}
         super().__init__(records, target, reader, progress)
         for key in sorted(self._absent):
-            self._warn(key, "had a lease at that revision, so it is not restored")
+            self._remark(key, "had a lease at that revision, so it is not restored")
 
     def _on_kept(self, stored: KeyValue) -> None:
         if stored.key in self._absent:
             self._absent.remove(stored.key)
-            self._warn(stored.key, "had a lease at that revision, so it is left as it is")
+            self._remark(stored.key, "had a lease at that revision, so it is left as it is")
         elif stored.key not in self._target.exclusions:
-            self._warn(stored.key, "has a lease, so it is not deleted")
+            self._remark(stored.key, "has a lease, so it is not deleted")

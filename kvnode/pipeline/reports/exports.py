@@ -55,7 +55,7 @@ class Exported:
     keys: int
     leased: int
     warnings: list[str] = field(default_factory=list)
-    """Warnings about likely mistakes, such as a prefix without keys."""
+    """Warnings about likely mistakes, such as a file whose name says another format."""
 
 
 def export(
@@ -114,8 +114,6 @@ def export(
         heading = "this format cannot hold these keys; export JSONL, or --exclude them"
         raise PipelineError("\n".join([heading, *map(one_line, error.args)])) from None
     warnings = [
-        *contents.warnings,
-        *exclusions.warnings(),
         *name_warnings(output, format, is_chosen),
         *shape_warnings(contents.records, codec, format),
     ]

@@ -32,9 +32,9 @@ from kvnode.pipeline.changes import (
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when
 from kvnode.pipeline.keys import Exclusions, common_length
 from kvnode.pipeline.planning.comparison import Comparison, Target
-from kvnode.pipeline.prefix_counts import warn_if_no_keys
+from kvnode.pipeline.prefix_counts import require_matches, warn_if_no_keys
 from kvnode.pipeline.recorded_past import Excerpt, Gap, RecordedPast, RevisionOrTime
-from kvnode.pipeline.source.kinds import Store, read_store
+from kvnode.pipeline.source.kinds import Store, read_keys
 from kvnode.pipeline.stamp_text import UNKNOWN, author_text
 from kvnode.pipeline.store_reader import StoreReader, find_revision
 
@@ -149,10 +149,12 @@ def history(
             selection.add_older([events])
             if selection.is_full:
                 break
+        require_matches(exclusions, client, as_folder(prefix))
         gaps = client.gaps(since, until)
         return History(selection.revisions, compacted=0, unknown=selection.unknown, gaps=gaps)
     first, last = _find_period(client, since, until)
     compacted = _read_backward(client, span, first, last, selection, progress)
+    require_matches(exclusions, client, as_folder(prefix))
     if warn and not selection.revisions:
         warn_if_no_keys(client, as_folder(prefix))
     return History(selection.revisions, compacted, selection.unknown)
@@ -209,6 +211,7 @@ def blame(
     Errors: PipelineError if the revision is compacted or does not exist, and the client's errors.
     """
     span, exclusions = _select(prefix, key, exclude)
+    require_matches(exclusions, client, as_folder(prefix), revision)
     done = 0
     for page in StoreReader(client, revision, keys_only=True, stamps=True).pages(*span):
         yield from (stored for stored in page if stored.key not in exclusions)
@@ -235,7 +238,7 @@ def compare_revisions(
     """
     prefix = as_folder(prefix)
     exclusions = Exclusions(prefix, ())
-    newer = read_store(Store(client, revision=new), exclusions, prefix, progress)
+    newer = read_keys(Store(client, revision=new), exclusions, prefix, progress)
     target = Target(prefix, exclusions, prune=True, skip_existing=False, spared=newer.leased_keys)
     summary = Comparison(newer.records, target, StoreReader(client, old), progress).summary
     if warn and not (summary or newer.records.item_count):
@@ -341,6 +344,8 @@ def _replay(
 
 def _revisions(replay: Iterable[list[Event]], exclusions: Exclusions) -> Iterator[Revision]:
     for events in replay:
+        for event in events:
+            exclusions.note_match(event.kv.key)
         wanted = (event for event in events if event.kv.key not in exclusions)
         for number, group in groupby(wanted, lambda event: event.kv.mod_revision):
             yield _summarize(number, list(group))

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import msgspec
 
-from kvnode.pipeline.errors import OptionError, Problem
-from kvnode.pipeline.source.records.keyless_files import KeylessFiles
+from kvnode.pipeline.changes import Change
+from kvnode.pipeline.errors import OptionError, Problem, SourceError
+from kvnode.pipeline.source.outline import Outline
 from kvnode.pipeline.spool import Spool
 
 
@@ -24,34 +26,48 @@ class Record(msgspec.Struct, array_like=True, gc=False):
     metadata: bytes = b""
 
 
-@dataclass
+@dataclass(frozen=True)
 class SourceContents:
     """A source that was read completely. Its records are sorted, and their keys are unique."""
 
-    records: Spool[Record] = field(default_factory=lambda: Spool(list[Record]))
+    records: Spool[Record]
+    outline: Outline = field(default_factory=Outline)
     problems: list[Problem] = field(default_factory=list)
     """The invalid records that were skipped."""
-    warnings: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    """Lines for the summary."""
     leased: int = 0
     """The number of keys that were left out because they have a lease."""
     leased_keys: frozenset[bytes] = frozenset()
     """Those keys, if the source is a store."""
+    excluded: list[bytes] = field(default_factory=list)
+    """The keys that were left out because they are excluded."""
     revision: int = 0
     """The revision that was read, if the source is a store."""
     paths: list[str] = field(default_factory=list)
     """The files and folders that were named, with links resolved."""
     piped: bool = False
     """Whether a part came from a pipe, whose writer may have failed unnoticed."""
-    exclude: list[bytes] = field(default_factory=list)
-    """The patterns of the keys that the source's own options protect from a prune."""
-    keyless_files: KeylessFiles = field(default_factory=KeylessFiles)
-    empty_files: dict[bytes, str] = field(default_factory=dict)
-    """With the format `files`: the path of each empty file, by its key."""
-    lists: dict[bytes, int] = field(default_factory=dict)
-    """The number of items in each numbered list, by the list's key. That has no final slash.
+    exclude: list[str] = field(default_factory=list)
+    """The patterns to exclude that the source's own options set."""
+    empty_parts: list[Problem] = field(default_factory=list)
+    """The problems that --allow-empty excuses."""
+    empty_values: dict[bytes, Problem] = field(default_factory=dict)
+    """Like `empty_parts`, but each counts only if its key has a value that is not empty."""
 
-    A null counts as an empty list, because `admins:` is what remains of a list without its items.
-    """
+    @property
+    def is_empty(self) -> bool:
+        """Whether the source has no key, not even one that was left out."""
+        return not (self.records.item_count or self.leased or self.excluded)
+
+    def refuse_empty(self, changes: Iterable[Change]) -> None:
+        """Raises SourceError if these changes need --allow-empty."""
+        problems = [*self.empty_parts]
+        if self.empty_values:
+            replaced = (change.key for change in changes if change.previous)
+            problems += [self.empty_values[key] for key in replaced if key in self.empty_values]
+        if problems:
+            raise SourceError(problems)
 
     def check_outside(self, path: str | os.PathLike[str], flag: str) -> None:
         """Raises PipelineError if the next run would read the output file `path` as its source."""

@@ -10,7 +10,8 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from itertools import chain, islice
 from typing import Any
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
@@ -21,11 +22,14 @@ from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, as_folder, prefix_range
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
-from kvnode.pipeline.formats.reading import Row
+from kvnode.pipeline.formats.reading import Allowance, Row
 from kvnode.pipeline.keys import Exclusions
-from kvnode.pipeline.prefix_counts import no_keys_text
+from kvnode.pipeline.prefix_counts import empty_prefix, require_matches
 from kvnode.pipeline.recorded_past import RecordedPast
+from kvnode.pipeline.source import python_data
 from kvnode.pipeline.source.contents import Record, SourceContents
+from kvnode.pipeline.source.decoding.text import Text
+from kvnode.pipeline.source.file_sets import read_files
 from kvnode.pipeline.source.options import (
     NO_OPTIONS,
     Files,
@@ -34,9 +38,11 @@ from kvnode.pipeline.source.options import (
     Shape,
     make_shape,
 )
-from kvnode.pipeline.source.python_data import ROWS_ADVICE, refuse_data_frame
+from kvnode.pipeline.source.parsing.parsed_files import ParsedFile, parse_documents
+from kvnode.pipeline.source.problems import SourceFile
+from kvnode.pipeline.source.records.rows import Batch, batches_of
 from kvnode.pipeline.source.schema import Schema, load_schema
-from kvnode.pipeline.source.stages import Stages
+from kvnode.pipeline.source.stages import collect, finish
 from kvnode.pipeline.store_reader import open_reader
 
 
@@ -66,36 +72,14 @@ def shape_of(exact: bool, lists: str | None, json_depth: int | None) -> Shape:
     return make_shape({"exact": exact or None, "lists": lists, "json-depth": json_depth})
 
 
-def read_source(
-    source: Source,
-    exclusions: Exclusions,
-    prefix: bytes,
-    progress: Progress,
-    *,
-    override: bool,
-    max_record_bytes: int,
-    schema: Schema | None,
-    shape: Shape,
-    skip_invalid: bool = False,
-    checks_files: bool = False,
-) -> SourceContents:
-    """Reads and checks a whole source. Errors: SourceError, PipelineError, OSError."""
-    check_switches(override=override, skip_invalid=skip_invalid)
-    options = ReadOptions(
-        prefix,
-        max_record_bytes,
-        progress,
-        shape,
-        override=override,
-        skip_invalid=skip_invalid,
-        checks_files=checks_files or schema is not None,
-        schema=None if schema is None else load_schema(schema),
-    )
+def read_source(source: Source, exclusions: Exclusions, options: ReadOptions) -> SourceContents:
+    """Reads and checks a whole source. Errors: SourceError, PipelineError, OSError.
+
+    exclusions: only a store leaves these keys out.
+    """
+    check_switches(override=options.override, skip_invalid=options.skip_invalid)
     with suppress(MemoryError):  # the memory is free again only after this block
-        contents = _read(source, exclusions, options)
-        if not (contents.records.item_count or contents.problems or isinstance(source, Store)):
-            contents.warnings.append("the source has no keys")
-        return contents
+        return _read(source, exclusions, options)
     raise PipelineError(
         "the source does not fit into memory; convert its large files to JSONL or CSV, "
         "which are read line by line"
@@ -104,10 +88,12 @@ def read_source(
 
 @dataclass(frozen=True)
 class Validated:
-    """The result of `validate`: the number of `keys`, and `warnings` about accepted input."""
+    """The result of `validate`: the number of `keys`, and `notes` for a summary."""
 
     keys: int
-    warnings: list[str]
+    warnings: list[str] = field(default_factory=list)
+    """It is empty, because a source is either valid or refused."""
+    notes: list[str] = field(default_factory=list)
 
     def __repr__(self) -> str:
         return fields_repr(self, vars(self))
@@ -131,24 +117,39 @@ def validate(
     OSError.
     """
     prefix = as_folder(prefix)
-    contents = read_source(
-        source,
-        Exclusions(prefix, ()),
+    options = ReadOptions(
         prefix,
+        max_record_bytes,
         progress,
+        shape_of(exact, lists, json_depth),
         override=override,
-        max_record_bytes=max_record_bytes,
-        schema=schema,
-        shape=shape_of(exact, lists, json_depth),
         checks_files=True,
+        schema=load_schema(schema),
     )
-    warnings = contents.warnings + contents.keyless_files.layer_warnings()
-    return Validated(contents.records.item_count, warnings)
+    contents = read_source(source, Exclusions(prefix, ()), options)
+    return Validated(contents.records.item_count, notes=contents.notes)
 
 
 def is_nested(data: Mapping[Any, Any], exact: bool) -> bool:
     """Returns whether a mapping is read like a JSON file, and not as keys and their values."""
     return exact or not all(isinstance(value, Data) for value in data.values())
+
+
+def read_store(
+    store: Store, exclusions: Exclusions, prefix: bytes, progress: Progress
+) -> SourceContents:
+    """Like `read_keys`, but the prefix and the patterns must select keys. Errors: OptionError."""
+    contents = read_keys(store, exclusions, prefix, progress)
+    _require_keys(store, contents, prefix)
+    require_matches(exclusions, store.client, prefix)
+    return contents
+
+
+def read_keys(
+    store: Store, exclusions: Exclusions, prefix: bytes, progress: Progress
+) -> SourceContents:
+    """Reads the keys of a store, and moves them to `prefix`. Errors: SourceError."""
+    return _read_store(store, exclusions, ReadOptions(prefix, sys.maxsize, progress))
 
 
 def _read(source: Source, exclusions: Exclusions, options: ReadOptions) -> SourceContents:
@@ -157,77 +158,103 @@ def _read(source: Source, exclusions: Exclusions, options: ReadOptions) -> Sourc
             raise OptionError(
                 "a store is copied as it is, so leave out exact, lists and json_depth"
             )
-        return _read_store(source, exclusions, options)
-    stages = Stages(options)
-    if isinstance(source, Files | str | os.PathLike):
-        stages.read_files(source if isinstance(source, Files) else Files(source))
-    elif isinstance(source, Data):  # empty bytes would pass for an empty list
+        contents = _read_store(source, exclusions, replace(options, record_bytes_max=sys.maxsize))
+        _require_keys(source, contents, options.prefix)
+        return contents
+    if isinstance(source, Files):
+        return read_files(source, options)
+    if isinstance(source, str | os.PathLike):
+        return read_files(Files(source), options)
+    if isinstance(source, Data):  # empty bytes would pass for an empty list
         raise TypeError("a source can't be bytes: give a path as a str, or a mapping of keys")
-    elif not isinstance(source, Mapping):
-        refuse_data_frame(source)
-        paths: list[PathName] = []
-        stages.read_rows("<items>", _pairs(source, paths))
-        stages.read_files(Files(*paths))
-    elif is_nested(source, bool(options.shape.exact)):
-        stages.read_nested(source)
-    else:
-        stages.read_rows("<items>", _pairs(source.items(), []))
-    return stages.finish()
+    if isinstance(source, Mapping):
+        if is_nested(source, bool(options.shape.exact)):
+            return _read_nested(source, options)
+        return _read_pairs(source.items(), options)
+    python_data.refuse_data_frame(source)
+    items: Iterator[Any] = iter(source)
+    first = [*islice(items, 1)]
+    if first and isinstance(first[0], str | os.PathLike):
+        return read_files(Files(*first, *items), options)
+    return _read_pairs(chain(first, items), options)
 
 
-def read_store(
-    store: Store, exclusions: Exclusions, prefix: bytes, progress: Progress
-) -> SourceContents:
-    """Reads the keys of a store, and moves them to `prefix`. Errors: SourceError."""
-    return _read_store(store, exclusions, ReadOptions(prefix, sys.maxsize, progress))
+def _read_nested(data: Mapping[Any, Any], options: ReadOptions) -> SourceContents:
+    """Reads data as the file that `json.dumps(data, indent=2)` gives. Errors: TypeError."""
+    encoded = python_data.encode_nested(data, bool(options.shape.exact))
+    allowance = Allowance(len(encoded))
+    file = SourceFile(0, python_data.DATA_NAME, format="json")
+    return _read_one(parse_documents(Text(encoded), file, options, allowance), options, allowance)
+
+
+def _read_pairs(items: Iterable[Any], options: ReadOptions) -> SourceContents:
+    file, allowance = SourceFile(0, "<items>"), Allowance()
+    batches = batches_of(_rows(items), file, options, allowance)
+    return _read_one(ParsedFile(file, batches=batches), options, allowance)
 
 
 def _read_store(store: Store, exclusions: Exclusions, options: ReadOptions) -> SourceContents:
-    prefix = options.prefix if store.prefix is None else as_folder(store.prefix)
+    prefix = _source_prefix(store, options.prefix)
     reader = open_reader(store.client, prefix, store.revision)
     # Without a prefix to remove, the key /a goes to /new/a, and not to /new//a.
     removed = prefix or options.prefix[-1:]
-    key_count = 0
-    leased_keys = []
+    leased, excluded = [], []
 
-    def records_of(page: list[KeyValue]) -> Iterator[Record]:
-        nonlocal key_count
-        key_count += len(page)
+    def batch_of(page: list[KeyValue]) -> Batch:
+        records = []
         for stored in page:
             key = options.prefix + stored.key.removeprefix(removed)
             if stored.lease:
-                leased_keys.append(key)
+                leased.append(key)
             # An empty key is never excluded, so that it is reported.
-            if stored.lease or (exclusions.patterns and key and key in exclusions):
-                exclusions.note_match(key)
+            elif exclusions.patterns and key and key in exclusions:
+                excluded.append(key)
             else:
-                yield Record(key, stored.value, 0, 0, 0, stored.metadata)
+                records.append(Record(key, stored.value, 0, 0, 0, stored.metadata))
+        return Batch(records)
 
-    stages = Stages(replace(options, record_bytes_max=sys.maxsize))
-    stages.read_records("<store>", map(records_of, reader.prefetched_pages(*prefix_range(prefix))))
-    contents = stages.finish()
-    contents.revision = reader.revision
-    contents.leased, contents.leased_keys = len(leased_keys), frozenset(leased_keys)
-    if not key_count:
-        text = no_keys_text(store.client, prefix)
-        contents.warnings.append(f"at revision {reader.revision}, {text}")
-    return contents
+    batches = map(batch_of, reader.prefetched_pages(*prefix_range(prefix)))
+    parsed = ParsedFile(SourceFile(0, "<store>"), batches=batches)
+    contents = _read_one(parsed, options, Allowance())
+    for key in chain(leased, excluded):
+        exclusions.note_match(key)
+    return replace(
+        contents,
+        revision=reader.revision,
+        leased=len(leased),
+        leased_keys=frozenset(leased),
+        excluded=excluded,
+    )
 
 
-def _pairs(items: Iterable[Any], paths: list[PathName]) -> Iterator[Row]:
-    """Yields the pairs, with their numbers as their lines. The other items go to `paths`."""
+def _read_one(parsed: ParsedFile, options: ReadOptions, allowance: Allowance) -> SourceContents:
+    return finish(collect([parsed], options, allowance), options, allowance)
+
+
+def _source_prefix(store: Store, target_prefix: bytes) -> bytes:
+    return target_prefix if store.prefix is None else as_folder(store.prefix)
+
+
+def _require_keys(store: Store, contents: SourceContents, target_prefix: bytes) -> None:
+    prefix = _source_prefix(store, target_prefix)
+    if prefix and contents.is_empty:
+        raise empty_prefix(store.client, prefix, contents.revision)
+
+
+def _rows(items: Iterable[Any]) -> Iterator[Row]:
+    """Yields the pairs, with their numbers as their lines."""
+    advice = python_data.ROWS_ADVICE
     for number, item in enumerate(items, 1):
         match item:
-            case str() | os.PathLike():
-                paths.append(item)
             case (key, value) if isinstance(key, Data) and isinstance(value, Data):
                 yield Row(as_bytes(key), as_bytes(value), number)
             case (key, value):
                 raise TypeError(
                     f"keys and values must be str or bytes, but item {number} has "
-                    f"{type(key).__name__} and {type(value).__name__}; {ROWS_ADVICE}"
+                    f"{type(key).__name__} and {type(value).__name__}; {advice}"
                 )
             case _:
                 raise TypeError(
-                    f"item {number} is neither a path nor a pair of key and value; {ROWS_ADVICE}"
+                    f"item {number} is no pair of key and value, and a source has either pairs or "
+                    f"paths; {advice}"
                 )

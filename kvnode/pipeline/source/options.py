@@ -11,14 +11,17 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Annotated, Any, Literal
 
 import msgspec
 
 from kvnode.base.progress import Progress, no_progress
+from kvnode.client.recipes.key_codec import Codec
 from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
 from kvnode.pipeline.formats.detection import FORMATS
 from kvnode.pipeline.formats.key_template import KeyTemplate
+from kvnode.pipeline.formats.tree_keys import Layout
 from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.pattern_limits import check_size
 from kvnode.pipeline.source import python_data
@@ -43,6 +46,7 @@ class Shape(msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=T
     key_template: str | None = None
     value_field: str | None = None
     encoding: str | None = None
+    inline_comments: bool | None = None
     ignore: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()  # as for `plan`; only OPTIONS_FILE sets it
 
@@ -51,9 +55,11 @@ class Shape(msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=T
         """Whether each item of a list gets a key."""
         return self.lists in ("numbered", "padded")
 
-    def is_json_at(self, depth: int | None) -> bool:
-        """Returns whether a map is one value. `depth` is None for the folders above documents."""
-        return depth is not None and self.json_depth is not None and depth >= self.json_depth
+    @property
+    def profiles(self) -> list[str]:
+        """The Spring profiles among `documents`."""
+        chosen = self.documents if isinstance(self.documents, tuple) else ()
+        return [item for item in chosen if isinstance(item, str)]
 
     def check(self) -> None:
         """Raises OptionError if the options contradict each other."""
@@ -106,8 +112,10 @@ def combine(first: Shape, second: Shape) -> Shape:
 class ReadOptions:
     """The arguments of `plan` that concern any source.
 
+    prune: the keys that the source lacks will be deleted.
     checks_files: parse a file even if it is stored as one value.
     schema: the validator of a JSON Schema, or None.
+    single_values: see `Layout`.
     """
 
     prefix: bytes
@@ -115,9 +123,18 @@ class ReadOptions:
     progress: Progress = no_progress
     shape: Shape = NO_OPTIONS
     override: bool = False
+    prune: bool = False
     skip_invalid: bool = False
     checks_files: bool = False
     schema: Any = None
+    single_values: frozenset[bytes] = frozenset()
+
+    @cached_property
+    def layout(self) -> Layout:
+        """How settings become keys."""
+        shape = self.shape
+        codec = Codec(self.prefix, bool(shape.exact), shape.lists or "json")
+        return Layout(codec, shape.json_depth, shape.empty_map, self.single_values)
 
 
 class Files:
@@ -147,7 +164,9 @@ class Files:
     value_field: store only this field of each row, as for a sheet of names and values.
     encoding: that of tables, INI, env and properties files without a byte order mark, such as
         "windows-1252". The default is UTF-8.
-    ignore: gitignore patterns of files and folders to leave out.
+    inline_comments: in INI files, ` ;` and ` #` start a comment.
+    ignore: gitignore patterns of files and folders to leave out. One that starts with a name must
+        match a file, unless it is written as in "optional:local.yml".
     """
 
     def __init__(
@@ -166,6 +185,7 @@ class Files:
         key_template: str | None = None,
         value_field: str | None = None,
         encoding: str | None = None,
+        inline_comments: bool | None = None,
         ignore: str | Iterable[str] = (),
     ) -> None:
         check_switches(
@@ -188,6 +208,7 @@ class Files:
                 "key-template": key_template,
                 "value-field": value_field,
                 "encoding": encoding,
+                "inline-comments": inline_comments,
                 "ignore": [ignore] if isinstance(ignore, str) else list(ignore),
             }
         )

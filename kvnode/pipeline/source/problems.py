@@ -1,59 +1,85 @@
-"""Lists the problems of a source, so that its author can repair them all at once."""
+"""Names the place of each problem in a source, so that its author can repair them all at once."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 from kvnode.pipeline.errors import Problem, SourceError, place
-from kvnode.pipeline.formats.reading import Allowance, FormatError
+from kvnode.pipeline.formats.reading import FormatError
 from kvnode.pipeline.formats.tree import Node
 from kvnode.pipeline.source.contents import Record
 
+PROBLEM_BYTES = 170
+"""What a problem costs of the `Allowance`. It stays in memory, however short its line was."""
+REMOVE_OR_OVERRIDE = "remove one, or let the later one win with --override"
+JOIN_LISTS = "lists are never joined, so move all items into one of them"
 _EXCERPT_CHARACTERS = 64 << 10
-_PROBLEM_BYTES = 170  # a problem stays in memory, however short its line was
 
 
-class Problems:
-    """paths, locators: the path of each file and its `Parsed.locate`, by the file's number."""
+class FatalProblem(Problem):
+    """A problem that concerns more than one record. It is never skipped, and is shown first."""
 
-    def __init__(self, allowance: Allowance, skip_invalid: bool = False) -> None:
-        self.paths: list[str] = []
-        self.locators: dict[int, Callable[[int], tuple[int, int]] | None] = {}
-        self.found: list[Problem] = []
-        self._fatal_count = 0
-        self._allowance = allowance
-        self._skip_invalid = skip_invalid
+    __slots__ = ()
 
-    def add(self, file: int, error: FormatError, is_fatal: bool = False) -> None:
-        """Adds an invalid record. A fatal problem is never skipped, and is shown first."""
-        kept = error.text[:_EXCERPT_CHARACTERS].strip() if self._skip_invalid else ""
-        path = self.paths[file] if self.paths else "<source>"
-        problem = Problem(path, error.line, error.reason, kept, error.unreadable)
-        self.found.insert(self._fatal_count if is_fatal else len(self.found), problem)
-        self._fatal_count += is_fatal
-        self._allowance.owe(_PROBLEM_BYTES)
 
-    def add_at(self, origin: Node | Record, reason: str, is_fatal: bool = False) -> None:
-        """Like `add`, at the place of a node or a record."""
-        self.add(origin.file, FormatError(self._locate(origin)[0], reason), is_fatal)
+class SourceFile(NamedTuple):
+    """What is known of a file after it is opened. Nodes and records refer to it by its `number`.
 
-    def add_duplicate(
-        self, what: str, earlier: Node | Record, later: Node | Record, advice: str
-    ) -> None:
-        """Adds a key or a name that is given twice."""
-        first, second = (place(self.paths[at.file], *self._locate(at)) for at in (earlier, later))
-        self.add_at(later, f"{what} is given twice, at {first} and {second}; {advice}")
+    name: its path below its source folder, or "" if it was named.
+    format: "" if it could not be opened.
+    locate: its `Parsed.locate`.
+    """
 
-    def place(self, origin: Node | Record) -> str:
-        """Returns FILE:LINE."""
-        return place(self.paths[origin.file], self._locate(origin)[0])
+    number: int
+    path: str
+    name: str = ""
+    format: str = ""
+    is_table: bool = False
+    locate: Callable[[int], tuple[int, int]] | None = None
 
-    def check(self) -> None:
-        """Raises SourceError unless all problems may be skipped."""
-        may_skip = self._skip_invalid and not self._fatal_count
-        if any(problem.unreadable or not may_skip for problem in self.found):
-            raise SourceError(self.found)
+    def problem(self, error: FormatError, keeps_text: bool = False) -> Problem:
+        """Returns the problem of an invalid record. Its text may be secret."""
+        text = error.text[:_EXCERPT_CHARACTERS].strip() if keeps_text else ""
+        return Problem(self.path, error.line, error.reason, text, error.unreadable)
 
-    def _locate(self, origin: Node | Record) -> tuple[int, int]:
-        locate = self.locators.get(origin.file)
-        return locate(origin.column) if locate else (origin.line, origin.column)
+    def fatal(self, error: FormatError) -> Problem:
+        """Returns a problem after which it is unknown which records the file has."""
+        return FatalProblem(self.path, error.line, error.reason, unreadable=error.unreadable)
+
+    def error_at(self, origin: Node | Record, reason: str) -> FormatError:
+        """Returns an error in the line of one of its nodes or records."""
+        line, _ = self._position(origin)
+        return FormatError(line, reason)
+
+    def place(self, origin: Node | Record, with_column: bool = False) -> str:
+        """Returns FILE:LINE, or FILE:LINE:COLUMN."""
+        line, column = self._position(origin)
+        return place(self.path, line, column if with_column else 0)
+
+    def _position(self, origin: Node | Record) -> tuple[int, int]:
+        return self.locate(origin.column) if self.locate else (origin.line, origin.column)
+
+
+def problem_at(files: Sequence[SourceFile], origin: Node | Record, reason: str) -> Problem:
+    """Returns the problem of one node or record."""
+    file = files[origin.file]
+    return file.problem(file.error_at(origin, reason))
+
+
+def fatal_at(files: Sequence[SourceFile], origin: Node | Record, reason: str) -> Problem:
+    """Like `problem_at`, for a problem that is never skipped."""
+    file = files[origin.file]
+    return file.fatal(file.error_at(origin, reason))
+
+
+def given_twice(what: str, first: str, second: str, advice: str) -> str:
+    """Returns the reason for a key or a name that is at two places."""
+    return f"{what} is given twice, at {first} and {second}; {advice}"
+
+
+def check_problems(problems: list[Problem], skip_invalid: bool) -> None:
+    """Raises SourceError unless all problems may be skipped."""
+    is_fatal = any(problem.unreadable or type(problem) is FatalProblem for problem in problems)
+    if is_fatal or (problems and not skip_invalid):
+        raise SourceError(sorted(problems, key=lambda problem: type(problem) is not FatalProblem))

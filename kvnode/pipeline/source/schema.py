@@ -15,27 +15,29 @@ import math
 import os
 import re
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from kvnode.base.extras import need
-from kvnode.pipeline.errors import PipelineError, SourceError, one_line
+from kvnode.client.recipes.key_codec import Codec
+from kvnode.pipeline.errors import PipelineError, Problem, SourceError, one_line
 from kvnode.pipeline.formats import detection, tree
 from kvnode.pipeline.formats.tree import LIST, MAP, Node
-from kvnode.pipeline.keys import key_names
+from kvnode.pipeline.selection import nothing_selected
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.source.options import ReadOptions
 from kvnode.pipeline.source.parsing.settings import read_map
-from kvnode.pipeline.source.problems import Problems
+from kvnode.pipeline.source.problems import SourceFile, problem_at
 
 Schema = str | os.PathLike[str] | Mapping[str, Any]
 """A JSON Schema, or the path of a file that contains one."""
 
 _RULE_CHARACTERS_MAX = 200
 _NAMES_MAX = 3
-_TRACED_VALUES_MAX = 5000  # the library's trace of a validation takes 100 times as long
+_SAMPLE_ENTRIES = 5  # the library's trace of a validation takes 100 times as long
 _FOR_OTHER_NAMES = "additionalProperties", "patternProperties", "allOf", "$ref"
 
 
@@ -46,8 +48,10 @@ class Validator(NamedTuple):
     compiled: Any
 
 
-def load_schema(schema: Schema) -> Validator:
+def load_schema(schema: Schema | None) -> Validator | None:
     """Errors: PipelineError, OSError."""
+    if schema is None:
+        return None
     need("import", "jsonschema_rs", "a schema")
     import jsonschema_rs
 
@@ -75,42 +79,67 @@ def load_schema(schema: Schema) -> Validator:
     return Validator(rules, compiled)
 
 
-def record_tree(record: Record, prefix: bytes, is_json: bool, exact: bool) -> Node:
+def record_tree(record: Record, file: SourceFile, options: ReadOptions) -> Node:
     """Returns a tree that has a record's value at the path of its key."""
+    shape = options.shape
+    is_exact = bool(shape.exact) and (file.is_table or file.format in detection.SETTINGS)
+    is_json = is_exact or (file.is_table and shape.value_field is None)
     kind, text = tree.JSON if is_json else tree.STRING, record.value.decode(errors="replace")
-    node = Node(kind, text, record.file, record.line, record.column)
-    return tree.below(key_names(record.key, prefix, exact), node)
+    codec = Codec(options.prefix, is_exact)
+    names = [name.decode(errors="replace") for name in codec.names(codec.path_of(record.key))]
+    return tree.below(names, Node(kind, text, record.file, record.line, record.column))
 
 
-def check_schema(trees: Iterable[Node], options: ReadOptions, problems: Problems) -> list[str]:
-    """Checks the union of some maps, and returns warnings. Errors: SourceError, PipelineError."""
+def check_schema(
+    trees: Iterable[Node], options: ReadOptions, files: Sequence[SourceFile]
+) -> list[str]:
+    """Checks the union of some maps, and returns lines for the summary.
+
+    Errors: SourceError, OptionError if the schema checks nothing, PipelineError.
+    """
     validator: Validator = options.schema
-    skipped = len(problems.found)
     root = Node(MAP, {}, file=0, line=1)
     copies: set[int] = set()
+    problems: list[Problem] = []
     try:
         for node in trees:
             root.is_document |= node.is_document
-            _graft(root, node, copies, options.override, problems)
-        data = tree.plain(
-            root, lambda text: int(text) if text.isdigit() and len(text) < 20 else _decode(text)
-        )
-        for error in () if problems.found[skipped:] else validator.compiled.iter_errors(data):
-            _report(error, root, validator.rules, options.prefix, problems)
+            for name, old, new in _graft(root, node, copies, options.override):
+                where = files[old.file].place(old)
+                reason = f"{name} is also set at {where}, and a schema cannot check both"
+                problems.append(problem_at(files, new, f"{reason}; remove one"))
+        data = _plain(root)
+        if not problems:
+            for error in validator.compiled.iter_errors(data):
+                node, reason = _explain(error, root, validator.rules, options.prefix)
+                if files:
+                    problems.append(problem_at(files, node, reason))
+                else:
+                    problems.append(Problem("<source>", 0, reason))
     except RecursionError:
         raise PipelineError("the source is nested too deeply for a schema") from None
     except UnicodeError:
         raise PipelineError("a schema can't check a name that is not UTF-8") from None
-    if found := problems.found[skipped:]:
-        raise SourceError(sorted(found, key=lambda problem: (problem.source, problem.line)))
-    return [*_warnings(validator, root, data)]
+    if problems:
+        raise SourceError(sorted(problems, key=lambda problem: (problem.source, problem.line)))
+    # A trace of the whole source is slow only if the rules reach much of it, and then they also
+    # reach a sample.
+    if data and not (_has_matched(validator, _sample(root)) or _has_matched(validator, root)):
+        raise nothing_selected(
+            "the schema",
+            f"it matched no value, so nothing was checked. The source's top level has "
+            f"{_first([*data])}; a folder's schema starts with the names of its files",
+        )
+    return [*_notes(validator.rules, root)]
 
 
-def _graft(into: Node, new: Node, copies: set[int], override: bool, problems: Problems) -> None:
+def _graft(
+    into: Node, new: Node, copies: set[int], override: bool
+) -> Iterator[tuple[str, Node, Node]]:
     """Adds the entries of a map. `copies` has the IDs of the maps that may be changed.
 
     A store can hold both db and db/port, but in a tree one would replace the other. That key would
-    be published unchecked, so it is a problem.
+    be published unchecked, so this yields its name with both nodes.
     """
     for name, node in new.value.items():
         old = into.value.setdefault(name, node)
@@ -120,12 +149,17 @@ def _graft(into: Node, new: Node, copies: set[int], override: bool, problems: Pr
             if id(old) not in copies:
                 old = into.value[name] = replace(old, value=dict(old.value))
                 copies.add(id(old))
-            _graft(old, node, copies, override, problems)
+            yield from _graft(old, node, copies, override)
         elif not override or MAP in (old.kind, node.kind):
-            reason = f"{name} is also set at {problems.place(old)}, and a schema cannot check both"
-            problems.add_at(node, f"{reason}; remove one")
+            yield name, old, node
         elif node.file >= old.file:
             into.value[name] = node
+
+
+def _plain(root: Node) -> Any:
+    return tree.plain(
+        root, lambda text: int(text) if text.isdigit() and len(text) < 20 else _decode(text)
+    )
 
 
 def _finite(text: str) -> int | float:
@@ -137,7 +171,8 @@ def _finite(text: str) -> int | float:
 _decode = json.JSONDecoder(parse_int=_finite, parse_float=_finite).decode
 
 
-def _report(error: Any, root: Node, rules: Any, prefix: bytes, problems: Problems) -> None:
+def _explain(error: Any, root: Node, rules: Any, prefix: bytes) -> tuple[Node, str]:
+    """Returns the node that an error of the library is about, and the reason."""
     names = [*map(str, error.instance_path)]
     keyword = error.kind.name
     is_about_names = keyword in ("additionalProperties", "unevaluatedProperties")
@@ -154,24 +189,18 @@ def _report(error: Any, root: Node, rules: Any, prefix: bytes, problems: Problem
         except LookupError, TypeError:  # the rule is in a part that has its own $id
             reason = f"it breaks the rule {keyword}"
     key = prefix.decode(errors="replace") + "/".join(names) or "the top level"
-    problems.add_at(node, f"{key} does not match the schema: {reason[:_RULE_CHARACTERS_MAX]}")
+    return node, f"{key} does not match the schema: {reason[:_RULE_CHARACTERS_MAX]}"
 
 
-def _warnings(validator: Validator, root: Node, data: dict[str, Any]) -> Iterator[str]:
+def _notes(rules: dict[str, Any], root: Node) -> Iterator[str]:
     """Says what the schema has left unchecked, because it accepts whatever it does not describe."""
     from jsonschema_rs import Draft202012, known_formats
 
-    rules = validator.rules
     described = rules.get("properties", {})
-    absent = [name for name in described if name not in data]
-    others = [name for name in data if name not in described]
+    absent = [name for name in described if name not in root.value]
+    others = [name for name in root.value if name not in described]
     has_more_rules = any(rules.get(keyword, True) is not True for keyword in _FOR_OTHER_NAMES)
-    if data and not _has_matched(validator, root, data):
-        yield (
-            f"the schema matched no value, so nothing was checked. The source's top level has "
-            f"{_first([*data])}; a folder's schema starts with the names of its files"
-        )
-    elif absent and others and not root.is_document and not has_more_rules:
+    if absent and others and not root.is_document and not has_more_rules:
         yield (
             f"the schema's rules for {_first(absent)} matched nothing, and it has none for "
             f"{_first(others)}"
@@ -181,25 +210,35 @@ def _warnings(validator: Validator, root: Node, data: dict[str, Any]) -> Iterato
         yield f"the schema's `format` is ignored for {_first(unknown)}, so use `pattern`"
 
 
-def _has_matched(validator: Validator, root: Node, data: dict[str, Any]) -> bool:
+def _sample(node: Node) -> Node:
+    """Returns a tree with only the first entries of each map and list."""
+    if node.kind is LIST:
+        return replace(node, value=[*map(_sample, node.value[:_SAMPLE_ENTRIES])])
+    if node.kind is not MAP:
+        return node
+    entries = islice(node.value.items(), _SAMPLE_ENTRIES)
+    return replace(node, value={name: _sample(child) for name, child in entries})
+
+
+def _has_matched(validator: Validator, root: Node) -> bool:
     """Returns whether a rule has reached something other than a map, or would refuse other names.
 
     `type: object` and `properties` run on the top level of any source, so they show nothing.
     """
-    maps = set()
-    pending = [("", root)]
-    for pointer, node in pending:
-        if len(pending) + len(node.value if node.kind is MAP else ()) > _TRACED_VALUES_MAX:
-            return True
-        if node.kind is MAP:
-            maps.add(pointer)
-            for name, child in node.value.items():
-                pending.append((f"{pointer}/{name.replace('~', '~0').replace('/', '~1')}", child))
     return validator.rules.get("additionalProperties") is False or any(
-        unit["instanceLocation"] not in maps
+        not _is_map_at(root, unit["instanceLocation"])
         or (unit["valid"] and unit["evaluationPath"].endswith(("/required", "/const", "/enum")))
-        for unit in validator.compiled.evaluate(data).list()["details"]
+        for unit in validator.compiled.evaluate(_plain(root)).list()["details"]
     )
+
+
+def _is_map_at(node: Node, pointer: str) -> bool:
+    """Returns whether a JSON Pointer leads only through maps, and to one."""
+    for name in pointer.split("/")[1:]:
+        if node.kind is not MAP:
+            return False
+        node = node.value[name.replace("~1", "/").replace("~0", "~")]
+    return node.kind is MAP
 
 
 def _first(names: list[str]) -> str:

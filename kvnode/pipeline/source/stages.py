@@ -1,295 +1,251 @@
-"""Passes a source from stage to stage. The package's docstring lists the stages.
+"""Passes parsed files through the later stages. The package's docstring lists the stages.
 
-In a folder, a file's name becomes a part of its keys: `port: 5432` in db.yml gives db/port below
-the prefix. A file that is named by itself gives only port. Rows become records at once. So do
-settings, unless later layers may still change them.
+Rows become records at once, so a source may be larger than the memory. So do settings, unless later
+layers may still change them. The stages share only the `Allowance`, and the sorter of the records.
 """
 
 from __future__ import annotations
 
-import os
-import re
-import sys
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import nullcontext
-from typing import Any
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 
-from kvnode.client.recipes.key_codec import escape_name
-from kvnode.pipeline.errors import place
-from kvnode.pipeline.formats import detection, jsonl, tree
-from kvnode.pipeline.formats.reading import Allowance, FormatError, Row
-from kvnode.pipeline.formats.spring_profiles import choose_documents
-from kvnode.pipeline.formats.tree import LIST, MAP, NULL, Node
-from kvnode.pipeline.keys import key_below
-from kvnode.pipeline.source import python_data
+from kvnode.client.recipes.key_codec import TOP
+from kvnode.pipeline.errors import Problem
+from kvnode.pipeline.formats import detection, tree
+from kvnode.pipeline.formats.reading import Allowance, FormatError
+from kvnode.pipeline.formats.tree import Node
 from kvnode.pipeline.source.contents import Record, SourceContents
-from kvnode.pipeline.source.decoding.content import Content, read_content
-from kvnode.pipeline.source.decoding.text import Text
-from kvnode.pipeline.source.finding.listing import list_files
-from kvnode.pipeline.source.finding.search import HIDDEN, Found, unreadable
-from kvnode.pipeline.source.merging import Layer, Merged
-from kvnode.pipeline.source.options import STDIN, Files, ReadOptions
-from kvnode.pipeline.source.parsing.file_parser import EXTRACT_ROWS, FileParser
-from kvnode.pipeline.source.parsing.invisible_characters import check_name
-from kvnode.pipeline.source.parsing.settings import parse_settings
-from kvnode.pipeline.source.parsing.table_hints import with_table_hint
-from kvnode.pipeline.source.problems import Problems
-from kvnode.pipeline.source.records import checks
-from kvnode.pipeline.source.records.builder import JOIN_LISTS, REMOVE_OR_OVERRIDE, RecordBuilder
-from kvnode.pipeline.source.records.flatten import flatten
-from kvnode.pipeline.source.records.keyless_files import EMPTY_LIST, KeylessFiles
+from kvnode.pipeline.source.layers.checks import check_order, check_spellings
+from kvnode.pipeline.source.layers.merging import merge
+from kvnode.pipeline.source.options import ReadOptions
+from kvnode.pipeline.source.outline import Outline, union
+from kvnode.pipeline.source.parsing.parsed_files import Document, ParsedFile
+from kvnode.pipeline.source.problems import SourceFile, check_problems, fatal_at, problem_at
+from kvnode.pipeline.source.records import collisions
+from kvnode.pipeline.source.records.settings import ENCRYPTED_VALUE, encode_settings, encrypted
+from kvnode.pipeline.source.records.sorter import RecordSorter
 from kvnode.pipeline.source.schema import check_schema, record_tree
+from kvnode.pipeline.spool import Spool, key_of
+from kvnode.pipeline.warning_lines import WarningLines
 
-_NO_KEYS = "it has no keys"
-_NO_ROWS = "it has no rows; if that is intended, add --allow-empty"
-_ENV_LAYER = re.compile(r"(^|/)\.env\.(?!.*(example|sample|template|dist|swp))[^/]+$")
-_HIDDEN_LAYER = (
-    "a hidden file is not read, so it overrides nothing; name it as a layer, or ignore it"
+_TOO_LARGE = (
+    "key and value have {} bytes; at most {} are allowed "
+    "(--max-record-bytes, and the node's --max-request-bytes)"
 )
-_MERGE_SECTIONS = "the second would drop the keys below the first, so merge them, or remove one"
 
 
-class Stages:
-    """Reads the parts of one source, and then returns its contents."""
+@dataclass
+class Part:
+    """What one file has given, apart from its records.
 
-    def __init__(self, options: ReadOptions) -> None:
-        self._options = options
-        self._shape = options.shape
-        self._contents = SourceContents()
-        self._allowance = Allowance()
-        self._problems = Problems(self._allowance, options.skip_invalid)
-        self._records = RecordBuilder(options, self._problems, self._allowance)
-        self._layers: list[Layer] = []  # with --override
-        self._schema_trees: dict[object, Node] = {}
-        self._files_in_trees: set[int] = set()
-        self._profiles: set[str] = set()
-        self._names: dict[int, str] = {}  # the path of each file below its source folder
-        self._allows_encrypted = True
+    has_keys, profiles, whole_tree: see `ParsedFile`.
+    documents: they are kept only for a merge or a schema.
+    lists: see `Encoded`.
+    """
 
-    def read_rows(self, name: str, rows: Iterable[Row]) -> None:
-        """Reads keys and values that come from no file. Messages call them `name`."""
-        self._records.add_rows(self._begin(name), rows)
+    file: SourceFile
+    problems: list[Problem]
+    has_keys: bool
+    profiles: frozenset[str]
+    whole_tree: Node | None
+    documents: Sequence[Document] = ()
+    outlines: list[Outline] = field(default_factory=list)
+    lists: list[tuple[bytes, Node]] = field(default_factory=list)
+    leased: int = 0
+    notes: list[tuple[str, str]] = field(default_factory=list)
 
-    def read_records(self, name: str, pages: Iterable[Iterable[Record]]) -> None:
-        """Reads records that have their whole keys, as the only part of the source."""
-        self._begin(name)
-        for page in pages:
-            self._records.add([*page])
 
-    def read_nested(self, data: Mapping[Any, Any]) -> None:
-        """Reads data as the file that `json.dumps(data, indent=2)` gives. Errors: TypeError."""
-        encoded = python_data.encode_nested(data, bool(self._shape.exact))
-        self._allowance.add_input(len(encoded))
-        self._add_settings(Text(encoded), "json", "", self._begin(python_data.DATA_NAME))
+@dataclass(frozen=True)
+class Collected:
+    """All parts of a source. With --override, `records` lacks the settings.
 
-    def read_files(self, files: Files) -> None:
-        """Errors: PipelineError, OSError."""
-        listing = list_files(files, self._shape)
-        shape = self._shape = listing.shape
-        self._allows_encrypted = files.allow_encrypted
-        self._problems.found += listing.finder.problems
-        contents = self._contents
-        contents.exclude, contents.piped = listing.exclude, listing.piped
-        contents.paths = [os.path.realpath(path) for path in listing.finder.paths if path != STDIN]
-        keyless = contents.keyless_files = KeylessFiles(shape, has_layers=self._options.override)
-        parser = FileParser(files, shape, self._options.record_bytes_max)
-        for found in listing.files:
-            file = self._begin("<stdin>" if found.path == STDIN else found.path)
-            self._names[file] = found.name
-            if found.is_empty_folder:
-                keyless.note_empty_folder(found.path, file)
-            elif found.left_out and self._options.override and _ENV_LAYER.search(found.name):
-                if os.path.realpath(found.path) not in contents.paths:
-                    self._problems.add(file, FormatError(0, _HIDDEN_LAYER), is_fatal=True)
-            elif found.left_out:
-                self._records.warnings.add(place(found.path), found.left_out)
-                if found.left_out != HIDDEN:
-                    keyless.note_left_out(found.path, found.name, found.left_out, file)
-            else:
-                self._read_file(found, file, files, parser)
-        listing.finder.links.check_unchanged()
-        # A template in OPTIONS_FILE may stay unused: one file can be imported without the tables.
-        has_keys = self._records.count or self._layers
-        if files.shape.key_template and has_keys and not self._records.tables:
-            reason = "--key-template needs a table: CSV, JSONL or a JSON array of objects"
-            self._problems.add(file, FormatError(0, f"{reason}; {EXTRACT_ROWS}"), is_fatal=True)
-        # The profiles of an invalid file are unknown, so its problem is the one to report.
-        is_refused = self._problems.found and not self._options.skip_invalid
-        for item in (
-            shape.documents if isinstance(shape.documents, tuple) and not is_refused else ()
-        ):
-            if isinstance(item, str) and item not in self._profiles and listing.files:
-                known = ", ".join(sorted(self._profiles)) or "none"
-                reason = f"no document is for the profile {item}; the source has {known}"
-                self._problems.add(file, FormatError(0, reason), is_fatal=True)
+    overridden: the numbers of each earlier and later file, if the later one replaced a record.
+    """
 
-    def finish(self) -> SourceContents:
-        """Errors: SourceError, PipelineError."""
-        contents, records, problems = self._contents, self._records, self._problems
-        if self._layers:
-            self._merge_layers()
-        contents.records = records.finish()
-        checks.check_order(records.overridden, self._names, problems)
-        encrypted, warnings = checks.check_settings(
-            contents.records, records.settings, self._options.prefix, problems
-        )
-        for record in () if self._allows_encrypted else encrypted:
-            problems.add_at(record, checks.ENCRYPTED_VALUE, is_fatal=True)
-        problems.check()
-        if self._options.schema:
-            warnings += check_schema(self._all_trees(), self._options, problems)
-        contents.warnings = records.warnings.lines() + warnings
-        contents.problems, contents.leased = problems.found, records.leased
-        contents.lists |= {key: len(node.value) for key, node in records.lists.items()}
-        return contents
+    parts: list[Part]
+    records: Spool[Record]
+    problems: list[Problem]
+    overridden: set[tuple[int, int]]
 
-    def _begin(self, path: str) -> int:
-        self._options.progress("reading", self._records.count, None)
-        self._problems.paths.append(path)
-        return len(self._problems.paths) - 1
+    @property
+    def files(self) -> list[SourceFile]:
+        """The files, by their numbers."""
+        return [part.file for part in self.parts]
 
-    def _read_file(self, found: Found, file: int, files: Files, parser: FileParser) -> None:
-        path, keyless = self._problems.paths[file], self._contents.keyless_files
-        count_before = self._records.count
+
+@dataclass(frozen=True)
+class _Combined:
+    """The records that remain of all parts. `trees` has their settings, if a schema needs them."""
+
+    records: Spool[Record]
+    outline: Outline
+    trees: list[Node]
+    problems: list[Problem]
+
+
+def collect(
+    parsed_files: Iterable[ParsedFile], options: ReadOptions, allowance: Allowance
+) -> Collected:
+    """Reads all files to their ends, and sorts their records."""
+    duplicates = collisions.Duplicates(options.override, allowance)
+    sorter = RecordSorter(options.progress, duplicates.choose)
+    parts = []
+    for parsed in parsed_files:
+        options.progress("reading", sorter.added, None)
+        parts.append(_read_part(parsed, sorter, options, allowance))
+    records = sorter.finish()
+    problems = [problem for part in parts for problem in part.problems]
+    lists = (item for part in parts for item in part.lists)
+    problems += duplicates.problems(lists, [part.file for part in parts])
+    return Collected(parts, records, problems, duplicates.overridden)
+
+
+def finish(
+    collected: Collected,
+    options: ReadOptions,
+    allowance: Allowance,
+    other_problems: Iterable[Problem] = (),
+    allow_encrypted: bool = True,
+) -> SourceContents:
+    """Merges and checks the parts. Errors: SourceError with all problems, PipelineError."""
+    files = collected.files
+    if options.override:
+        combined = _merge_parts(collected, options, allowance)
+    else:
+        combined = _join_parts(collected)
+    problems = [*other_problems, *collected.problems, *combined.problems]
+    if not allow_encrypted:
+        problems += _encrypted_settings(combined.records, files)
+    check_problems(problems, options.skip_invalid)
+
+    notes = WarningLines()
+    for part in collected.parts:
+        for where, text in part.notes:
+            notes.add(where, text)
+    lines = notes.lines()
+    if options.schema:
+        lines += check_schema(_trees(combined, collected.parts, options), options, files)
+    leased = sum(part.leased for part in collected.parts)
+    return SourceContents(combined.records, combined.outline, problems, lines, leased)
+
+
+def _read_part(
+    parsed: ParsedFile, sorter: RecordSorter, options: ReadOptions, allowance: Allowance
+) -> Part:
+    """Hands a file's records to the sorter, and returns all else."""
+    file = parsed.file
+    part = Part(file, [*parsed.problems], parsed.has_entries, parsed.profiles, parsed.whole_tree)
+    if options.override or options.schema:
+        part.documents = parsed.documents
+
+    def add(records: list[Record]) -> None:
+        for record, reason in _add_valid(records, sorter, options.record_bytes_max):
+            part.problems.append(file.problem(file.error_at(record, reason)))
+
+    for batch in parsed.batches:
+        part.problems += batch.problems
+        part.notes += batch.notes
+        part.leased += batch.leased
+        count_before = sorter.added
+        add(batch.records)
+        part.has_keys |= sorter.added > count_before
+    if options.override:
+        return part
+    for document in parsed.documents:
         try:
-            with nullcontext(sys.stdin.buffer) if found.path == STDIN else open(path, "rb") as data:
-                content = read_content(data, path, self._allowance, files.format == "files")
-                if files.format == "files":
-                    self._add_whole_file(content, found.name, file, files.strip_newline, parser)
-                    return
-                format, text, rows, is_table = parser.open(
-                    content, path, keyless.overrides_settings
-                )
-                if rows is None:
-                    reason = self._add_settings(text, format, found.name, file)
-                else:
-                    self._records.add_rows(file, rows, is_table)
-                    reason = _NO_ROWS if format in ("csv", "jsonl") else _NO_KEYS
-                    reason = "" if self._records.count > count_before else reason
-                keyless.note_read(path, found.name, format, reason, file)
-        except FormatError as error:  # it is unknown which records the file has
-            self._problems.add(file, error, is_fatal=True)
-        except OSError as error:
-            if error.filename != path:  # such as a full disk under the spool
-                raise
-            self._problems.found.append(unreadable(path, error))
-
-    def _add_settings(self, text: Text, format: str, name: str, file: int) -> str:
-        """Returns why the file gave no keys, or "". `{}` and `[]` don't count, even if stored."""
-        stem = "" if self._shape.file_names is False else name.rpartition(".")[0].removesuffix("/")
-        folders = tuple(stem.split("/")) if stem else ()
-        self._records.settings.add(file)
-        count_before = self._records.count
-        try:
-            if not stem.isprintable():
-                check_name(stem, 0, stem)
-            all_roots = self._parse(text, format, file, syntax_only=False)
-            roots, profiles = choose_documents(all_roots, self._shape.documents)
-            self._profiles |= profiles
-            has_entries = [self._add_document(root, folders, format) for root in roots]
+            settings = options.layout.walk(TOP, document.tree, allowance)
+            encoded = encode_settings(settings, options.layout)
         except FormatError as error:
-            self._problems.add(file, with_table_hint(error, text, format))
-            return _NO_KEYS
-        has_keys = any(has_entries) and (self._layers or self._records.count > count_before)
-        if has_keys or (all_roots and not roots):  # a file may be only for other profiles
-            return ""
-        return EMPTY_LIST if format == "json" and roots[0].kind is LIST else _NO_KEYS
+            part.problems.append(file.problem(error))
+            break
+        for unfit in encoded.unfit:
+            part.problems.append(file.problem(file.error_at(unfit.node, unfit.reason)))
+        part.outlines.append(encoded.outline)
+        part.lists += encoded.lists
+        add(encoded.records)
+    return part
 
-    def _parse(self, text: Text, format: str, file: int, syntax_only: bool) -> list[Node]:
-        """Returns the documents. With --override, a value may be repeated, but no section."""
-        problems = self._problems
-        source = tree.Input(text.peek(), problems.paths[file], file, self._allowance, syntax_only)
-        parsed = parse_settings(source, format)
-        problems.locators[file] = parsed.locate
-        for error in parsed.invalid:
-            problems.add(file, error)
-        kept = []
-        for entries, name, earlier, later in parsed.repeats:
-            is_numbered = earlier.kind is LIST and self._shape.has_numbered_lists
-            is_section = bool(earlier.value) and (earlier.kind is MAP or is_numbered)
-            if is_section or not self._options.override:
-                advice = _MERGE_SECTIONS if is_section else REMOVE_OR_OVERRIDE
-                advice = JOIN_LISTS if earlier.kind is later.kind is LIST else advice
-                problems.add_duplicate(f"the name {name}", earlier, later, advice)
-                kept.append((entries, name, earlier))
-        for entries, name, earlier in reversed(kept):
-            entries[name] = earlier  # the later one is the record that may be skipped
-        return parsed.roots
 
-    def _add_document(self, root: Node, folders: tuple[str, ...], format: str) -> bool:
-        """Returns whether the document has entries. Errors: FormatError."""
-        root.is_document = format not in ("env", "properties")  # --json-depth leaves these alone
-        if root.kind is NULL or not (root.is_document or root.value):
-            return False
-        if not (root.kind is MAP or (root.kind is LIST and folders)):
-            advice = "--format files stores a whole file as one value"
-            raise FormatError(root.line or 1, f"expected a map of names and values; {advice}")
-        if root.is_document and self._shape.json_depth == 0 and not folders:
-            raise FormatError(1, "--json-depth 0 needs a folder, whose file names are the keys")
-        if self._options.override:
-            self._layers.append(Layer(folders, tree.below(folders, root)))
-        else:
-            self._add_tree(tree.below(folders, root), [root.file] if root.is_document else [])
-        return bool(root.value)
+def _add_valid(
+    records: list[Record], sorter: RecordSorter, bytes_max: int
+) -> list[tuple[Record, str]]:
+    """Returns the records that no store would take, each with the reason."""
+    sizes = [len(record.key) + len(record.value) for record in records]
+    invalid = []
+    if max(sizes, default=0) > bytes_max or not all(map(key_of, records)):
+        valid = []
+        for record, size in zip(records, sizes, strict=True):
+            if not record.key:
+                invalid.append((record, "the key is empty"))
+            elif size > bytes_max:
+                invalid.append((record, _TOO_LARGE.format(size, bytes_max)))
+            else:
+                valid.append(record)
+        records = valid
+    sorter.add(records, sum(sizes))
+    return invalid
 
-    def _add_tree(self, root: Node, files: list[int]) -> None:
-        """A schema sees the tree in place of the records of `files`. Errors: FormatError."""
-        self._records.add_tree(flatten(root, self._options.prefix, self._shape, self._allowance))
-        if self._options.schema and files:
-            self._schema_trees[id(root)] = root
-            self._files_in_trees.update(files)
 
-    def _add_whole_file(
-        self, content: Content, name: str, file: int, strip_newline: bool, parser: FileParser
-    ) -> None:
-        data = b"".join([content.start, *content.rest])
-        parser.refuse_encrypted(data)
-        if not name:
-            raise FormatError(0, "standard input has no file name for the key; save it as a file")
-        self._schema_trees.pop(name, None)  # of an earlier layer
-        if self._options.checks_files and (format := detection.by_name(name)):
-            text = parser.decode(content._replace(start=data), format)
-            if format == "jsonl":
-                jsonl.check_syntax(text.lines())
-            roots = [] if format == "jsonl" else self._parse(text, format, file, syntax_only=True)
-            if self._options.schema and len(roots) == 1 and format in ("yaml", "json", "toml"):
-                self._schema_trees[name] = tree.below(name.split("/"), roots[0])
-                self._files_in_trees.add(file)
-        if strip_newline and data.endswith(b"\n"):
-            data = data[:-1].removesuffix(b"\r")
-        if not data:
-            key = key_below(self._options.prefix, os.fsencode(name))
-            self._contents.empty_files[key] = self._problems.paths[file]
-        self._records.add_rows(file, [Row(os.fsencode(name), data, line=0)])
+def _join_parts(collected: Collected) -> _Combined:
+    """Without --override, the parts stand side by side, and must not overlap."""
+    parts, files = collected.parts, collected.files
+    outline = union(outline for part in parts for outline in part.outlines)
+    problems = [*collisions.values_at_folders(outline, collected.records, files)]
+    trees = [
+        document.tree for part in parts for document in part.documents if document.root.is_document
+    ]
+    return _Combined(collected.records, outline, trees, problems)
 
-    def _merge_layers(self) -> None:
-        """Adds the records of the merged settings, and drops the rows that they have removed."""
-        rows = self._records.finish()
-        files = [layer.tree.file for layer in self._layers]
-        try:
-            merged = Merged(self._layers, rows, self._shape, self._options.prefix, self._allowance)
-            for page in rows.pages():
-                self._records.add([*filter(merged.keeps, page)])
-            self._add_tree(merged.tree, files)
-        except (FormatError, RecursionError) as error:
-            fault = error if isinstance(error, FormatError) else FormatError(0, tree.TOO_DEEP)
-            self._problems.add(files[-1], fault, is_fatal=True)
-            return
-        self._records.overridden |= merged.overridden
-        for node, reason in merged.invalid:
-            self._problems.add_at(node, reason, is_fatal=True)
-        for path in merged.cleared if self._shape.has_numbered_lists else ():
-            names = [name.encode(errors="surrogatepass") for name in path]
-            key = b"/".join(map(escape_name, names) if self._shape.exact else names)
-            self._contents.lists[self._options.prefix + key] = 0
 
-    def _all_trees(self) -> Iterator[Node]:
-        """Yields the trees of the documents, and one for each record that comes from none."""
-        yield from self._schema_trees.values()
-        records, in_trees = self._records, self._files_in_trees
-        for record in self._contents.records if len(in_trees) < len(self._problems.paths) else ():
+def _merge_parts(collected: Collected, options: ReadOptions, allowance: Allowance) -> _Combined:
+    """Adds the records of the merged settings, and drops the rows that they have removed."""
+    files, rows, layout = collected.files, collected.records, options.layout
+    documents = [document for part in collected.parts for document in part.documents]
+    if not documents:
+        return _Combined(rows, Outline(), [], [*check_order(collected.overridden, files)])
+    try:
+        merged = merge(documents, rows, layout, allowance)
+        encoded = encode_settings(merged.settings(layout, allowance), layout, merged.removed())
+        trees = [merged.tree(allowance)] if options.schema else []
+        problems = [*check_spellings(merged, files)]
+    except (FormatError, RecursionError) as error:
+        fault = error if isinstance(error, FormatError) else FormatError(0, tree.TOO_DEEP)
+        return _Combined(rows, Outline(), [], [files[documents[-1].root.file].fatal(fault)])
+
+    duplicates = collisions.Duplicates(override=True, allowance=allowance)
+    sorter = RecordSorter(options.progress, duplicates.choose)
+    for page in rows.pages():
+        kept = [row for row in page if merged.keeps(row, layout.codec)]
+        _add_valid(kept, sorter, options.record_bytes_max)
+    invalid = _add_valid(encoded.records, sorter, options.record_bytes_max)
+    records = sorter.finish()
+
+    problems += [fatal_at(files, node, reason) for node, reason in merged.invalid]
+    problems += [problem_at(files, unfit.node, unfit.reason) for unfit in encoded.unfit]
+    problems += [problem_at(files, record, reason) for record, reason in invalid]
+    problems += check_order(collected.overridden | merged.overridden | duplicates.overridden, files)
+    return _Combined(records, encoded.outline, trees, problems)
+
+
+def _encrypted_settings(records: Spool[Record], files: Sequence[SourceFile]) -> Iterator[Problem]:
+    """Checks the final records, so that comments and overridden values don't count."""
+    settings = {file.number for file in files if file.format in detection.SETTINGS}
+    if settings:
+        for page in records.pages():
+            for record in encrypted([record for record in page if record.file in settings]):
+                yield fatal_at(files, record, ENCRYPTED_VALUE)
+
+
+def _trees(combined: _Combined, parts: list[Part], options: ReadOptions) -> Iterator[Node]:
+    """Yields the trees of the documents, and one for each record that comes from none."""
+    yield from combined.trees
+    in_trees = {
+        part.file.number
+        for part in parts
+        if any(options.override or document.root.is_document for document in part.documents)
+    }
+    if len(in_trees) < len(parts):
+        for record in combined.records:
             if record.file not in in_trees:
-                is_table = record.file in records.tables
-                is_exact = bool(self._shape.exact) and (is_table or record.file in records.settings)
-                is_json = is_exact or (is_table and self._shape.value_field is None)
-                yield record_tree(record, self._options.prefix, is_json, is_exact)
+                part = parts[record.file]
+                yield part.whole_tree or record_tree(record, part.file, options)

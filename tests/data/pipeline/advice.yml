@@ -37,7 +37,7 @@
 - advice: CSV needs --key-template
   files: {c/a.csv: "a\nx", c/b.yml: "c: 1"}
   arguments: c
-  status: 0
+  status: 6
   new_arguments: c --key-template {a}
   expected: {x: '{"a":"x"}', b/c: "1"}
 
@@ -49,11 +49,11 @@
   repair: mv c/b.json c/b.yml
   expected: {/p/x: '{"a":"x"}', /p/b/c: '[{"d":1}]'}
 
-- advice: if it is a setting, rename it to end in .yml
+- advice: that is only [], rename it to end in .yml
   files: {c/b.json: "[]"}
   stored: {/p/gone: x, /p/b: x}
   arguments: c --prefix /p --prune
-  status: 1
+  status: 3
   repair: mv c/b.json c/b.yml
   expected: {/p/b: "[]"}
 
@@ -61,7 +61,7 @@
   files: {c/a.csv: "a\nx", c/b.csv: a}
   stored: {/p/gone: x, /p/x: x}
   arguments: c --key-template {a} --prefix /p --prune
-  status: 1
+  status: 3
   new_arguments: c --key-template {a} --prefix /p --prune --allow-empty
   expected: {/p/x: '{"a":"x"}'}
 
@@ -182,7 +182,7 @@
 - advice: write both in the same way
   files: {a.yml: "c: {d: x}", b.yml: "c.d: z"}
   arguments: a.yml b.yml --override
-  status: 0
+  status: 3
   repair: "echo 'c: {d: z}' > b.yml"
   expected: {c/d: z}
 
@@ -193,10 +193,10 @@
   new_arguments: c --ignore b.env
   expected: {a/d: x}
 
-- advice: to leave out files, use --ignore
+- advice: and not files
   files: {c/a.env: d=x, c/b.env: d=x}
   arguments: c --exclude b.env
-  status: 0
+  status: 128
   new_arguments: c --ignore b.env
   expected: {a/d: x}
 
@@ -204,7 +204,7 @@
   files: {c/a.env: d=x}
   stored: {/p/b/d: x}
   arguments: c --prefix /p --prune --exclude b.env
-  status: 1
+  status: 128
   new_arguments: c --prefix /p --prune --exclude b/**
   expected: {/p/a/d: x, /p/b/d: x}
 
@@ -222,13 +222,13 @@
   new_arguments: a.env --prefix shop/
   expected: {shop/d: x}
 
-- advice: Deleting or ignoring it lets its keys be deleted
+- advice: so repair it
   files: {c/a.env: d=x, c/b.env: ""}
   stored: {/p/a/d: x, /p/b/d: x}
   arguments: c --prefix /p --prune
-  status: 1
-  repair: rm c/b.env
-  expected: {/p/a/d: x}
+  status: 3
+  repair: echo d=x > c/b.env
+  expected: {/p/a/d: x, /p/b/d: x}
 
 - advice: --max-record-bytes
   files: {a.env: d=xx}
@@ -247,7 +247,7 @@
 - advice: a folder's schema starts with the names of its files
   files: {c/a.yml: "d: x", s.yml: "properties: {d: {type: string}}"}
   arguments: c --schema s.yml
-  status: 0
+  status: 128
   repair: "sed -i 's/.*/properties: {a: {&}}/' s.yml"
   expected: {a/d: x}
 

@@ -254,7 +254,7 @@ def test_an_export_that_is_only_named_as_gzip(store: StoreUnderTest, name: str) 
         "LICENSES/part-00001.txt",
     ],
 )
-def test_a_file_that_was_left_out_blocks_a_prune(store: StoreUnderTest, name: str) -> None:
+def test_a_file_that_cannot_be_read_is_refused(store: StoreUnderTest, name: str) -> None:
     harmless = ["_SUCCESS", ".a.crc", "readme.md", "LICENCE", "LICENSE-MIT", "COPYING", ".d/x.zst"]
     harmless += ["readme.de.md", "LICENSE-DATA", "d/License-MIT.txt", "LICENSES/CC-BY-4.0.txt"]
     harmless += ["LICENSE-2.0", "LICENSE.APACHE2", "COPYING.LESSER", "MIT-LICENSE", "UNLICENSE"]
@@ -262,10 +262,8 @@ def test_a_file_that_was_left_out_blocks_a_prune(store: StoreUnderTest, name: st
     flags = f"t --prefix /p --prune {TEMPLATE} --max-deletes 100% --allow-empty"
     assert "zstd -dc" in store.refused(f"import {flags}", 6)
     write_files("t", {"a.csv.gz": gzip.compress(CSV.encode())})
-    assert f"t/{name}: left out" in store.run(f"import {flags}")  # it deletes nothing
-    store.put({"/p/b": "1"})
     [(path, advice)] = re.findall(
-        "(?m)^(t/.*): left out .* (--ignore .*)", store.refused(f"import {flags}")
+        "(?m)^(t/.*): this file .* (--ignore .*)", store.refused(f"import {flags}", 6)
     )
     assert path == f"t/{name}"
     store.run(f"import {flags} {advice}")

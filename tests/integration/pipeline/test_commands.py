@@ -76,7 +76,7 @@ def test_an_invalid_source_writes_nothing_and_leaves_no_state(store: StoreUnderT
 @pytest.mark.parametrize(
     ("command", "status", "text"),
     [
-        ("import 8.env --prefix '' --prune", 128, "needs a --prefix"),
+        ("import 8.env --prune", 128, "needs a --prefix"),
         ("import 8.env --prefix /p/ --prune --on-error skip", 128, "skipped records"),
         ("import 4.env --prefix /p/ --prune", 1, "6 of 10 keys"),
         ("import 4.env --prefix /p/ --prune --dry-run", 1, "--max-deletes 6"),
@@ -157,23 +157,15 @@ def test_a_forgotten_source_is_not_an_empty_one(store: StoreUnderTest) -> None:
     assert "1 deleted" in store.run("import - --prefix /p/ --prune --allow-empty --max-deletes 1")
 
 
-def test_an_excluded_key_that_is_replaced_can_be_restored(store: StoreUnderTest) -> None:
-    store.put({"/p/k0": "old", "/p/k1": "old"})
-    printed = store.run("import - --format env --prefix /p/ --exclude k0", stdin=env(2))
-    store.undo(printed)
-    assert store.contents() == {"/p/k0": "old", "/p/k1": "old"}
-    assert "Warning: /p/k0: excluded" in printed
-
-
 def test_a_key_of_the_source_loses_its_lease(store: StoreUnderTest) -> None:
     lease = store.client.grant(600).id
     for key, value in {"k0": "1", "k1": "1", "k2": "other"}.items():
         store.client.put(key, value, lease=lease)
     kept = store.run("import - --format env --skip-existing", stdin=env(3))
-    assert kept.startswith("Warning: k0 and 2 more: ") and "expires" in kept
+    assert kept.startswith("! k0 and 2 more: ") and "expires" in kept
     assert "3 to change" in store.run("diff - --format env", 1, stdin=env(3))
     replaced = store.run("import - --format env", stdin=env(3))
-    assert replaced.startswith("Warning: k0 and 2 more: ") and "removes the lease" in replaced
+    assert "! k0 and 2 more: " in replaced and "removes the lease" in replaced
     store.client.revoke(lease)
     assert store.contents() == {"k0": "1", "k1": "1", "k2": "1"}
 

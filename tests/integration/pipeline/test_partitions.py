@@ -68,9 +68,9 @@ def test_a_column_that_is_only_in_the_name_of_a_folder(
     store: StoreUnderTest, path: str, text: str, lost: str | None
 ) -> None:
     write_files("t", {path: text, "region=us/empty.jsonl": ""})
-    for source in "t", f"t/{path}":
-        printed = store.run(f"import {source} --key-template {{sku}}", 3 if lost else 0)
-        assert re.findall(r"a folder's name \((.*?)\)", printed) == ([lost] if lost else [])
+    printed = store.run("import t --key-template {sku}", 3 if lost else 0)
+    assert re.findall(r"a folder's name \((.*?)\)", printed) == ([lost] if lost else [])
+    store.run(f"import t/{path} --key-template {{sku}}")
 
 
 @pytest.mark.clients

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
+from kvnode import pipeline
 from kvnode.client.recipes.key_codec import Codec
 from kvnode.pipeline import Files, SourceError
 from kvnode.pipeline.formats.document_writer import encode_document
@@ -127,7 +128,7 @@ def test_the_later_file_wins_in_any_format() -> None:
 @pytest.mark.parametrize("name", SPRING)
 def test_the_user_chooses_the_documents(name: str) -> None:
     write_files(".", SPRING)
-    [problem] = read(Files(name), override=True).problems
+    [problem] = read(Files(name)).problems
     assert "--documents" in problem.reason and "--override" not in problem.reason
     assert keys(name, documents=[1]) == {"p": "1", "q": "1"}
     for documents in ([1, 3], "all"):
@@ -215,5 +216,7 @@ def test_an_export_gives_plain_values_their_types(format: str, lists: str) -> No
 @pytest.mark.parametrize("second", ["[{cert: b, key: b}]", "[{other: b}]"])
 def test_two_lists_get_no_advice_that_drops_one(tmp_path: Path, lists: str, second: str) -> None:
     write_files(tmp_path, {"a.yml": "tls: [{cert: a, key: a}]", "b.yml": f"tls: {second}"})
-    [problem] = read(Files(tmp_path, lists=lists, file_names=False)).problems
+    with pytest.raises(pipeline.SourceError) as raised:
+        pipeline.validate(Files(tmp_path, lists=lists, file_names=False))
+    [problem] = raised.value.problems
     assert "move all items" in problem.reason and "--override" not in problem.reason

@@ -41,10 +41,6 @@ def test_no_count_without_permission(store: StoreUnderTest) -> None:
 @pytest.mark.parametrize(
     ("command", "wrong", "right", "expected"),
     [
-        ("export --prefix", "/typo", "/p", "there are no keys under /typo/"),
-        ("export --prefix", "p", "/p", "but /p/ has 2"),
-        ("export --prefix", "/p/a", "/p", "/p/a is a key"),
-        ("export --prefix /p --exclude", "a,secrets", "a,secret", "--exclude secrets matches no"),
         ("export --prefix /p -o", "out.csv", "out.jsonl", "out.csv is written as jsonl"),
         ("export --prefix /p --format yaml -o", "out.json", "out.txt", "its name says json"),
         ("export --prefix /p", "-w json", "--format json", "this is JSONL"),
@@ -52,25 +48,9 @@ def test_no_count_without_permission(store: StoreUnderTest) -> None:
         ("export --prefix /exact --format yaml", "", "--exact", "add --exact"),
         ("export --prefix /list --format yaml", "", "--lists numbered", "the same --lists"),
         ("export --prefix /env --format env", "", "--keep-names", "becomes 'TF_VAR_A'"),
-        ("import a.yml --prefix /new --dry-run", "--exclude a.yml", "", "without --prune"),
-        (
-            "import a.yml --prefix /p --prune --max-deletes 1 --dry-run --exclude",
-            "x",
-            "secret",
-            "x matches no",
-        ),
         ("import a.yml --prefix /p --show-values", "", "--dry-run", "only with --dry-run"),
-        ("import --prefix /q --source-endpoints {url} --source-prefix", "/x", "/p", "under /x/"),
         ("import --prefix /p --source-endpoints {url}", "--exact", "", "--exact is for files"),
-        ("diff --at {last} --prefix", "/typo", "/p", "there are no keys under /typo/"),
         ("revert {last} --prefix /p --dry-run", "{first}", "", "changed no key under /p/"),
-        ("revert {first}-{last} --dry-run --exclude", "env", "/env", "env matches no"),
-        (
-            "rollback --prefix /p --at {before} --max-deletes 1 --dry-run --exclude",
-            "x",
-            "secret",
-            "x matches no",
-        ),
         ("history --prefix", "/typo", "/p", "no revision was found"),
         ("blame --prefix", "/typo", "/p", "no key matches"),
         ("history -w json --prefix", "/typo", "/p", "no revision was found"),
@@ -93,7 +73,7 @@ def test_a_mistake_gets_a_remark(
         "good.j2": "{{ keys('l') }} {{ key('optional', 1) }}",
     }
     write_files(".", files)
-    words = {"url": store.url, "first": first, "before": store.revision - 1, "last": store.revision}
+    words = {"url": store.url, "first": first, "last": store.revision}
     assert expected in store.run(f"{command} {wrong}".format(**words))
     printed = store.run(f"{command} {right}".format(**words))
     assert not any(text in printed for text in (expected, "Warning", "Note"))
@@ -119,7 +99,6 @@ def test_the_python_functions(store: StoreUnderTest) -> None:
     with pytest.raises(pipeline.PipelineError, match="allow='PATH'"):
         pipeline.export(client, "a.env", prefix="/p/d", allow="LD_*")
     assert pipeline.export(client, "a.env", prefix="/p/d", allow="PATH").keys == 1
-    assert pipeline.plan(client, {}, prefix="/p").warnings == ["the source has no keys"]
     assert pipeline.history(client, prefix="/p", limit=0).revisions
     assert pipeline.usage(client, prefix="/p", limit=0).folders
 
@@ -151,10 +130,7 @@ def test_what_a_shell_sees(store: StoreUnderTest) -> None:
         return subprocess.check_output(words, stderr=subprocess.STDOUT, text=True, timeout=60)
 
     Path("a.yml").write_text("TF_VAR_my-zone: a")
-    write_files("c", {"a.yml": "a: 1", "notes.txt": ""})
     run("import a.yml --prefix /p")
-    for command in "validate", "import --dry-run", "import":
-        assert run(f"{command} c --prefix /q").splitlines()[-1].startswith("Warning: c/notes.txt")
     assert "see --keep-names" in run("exec --prefix /p -- true")
     assert run("exec --prefix /p --keep-names -- printenv TF_VAR_my-zone") == "a\n"
     assert "a shell can't set" in store.run("export --prefix /p --format env --keep-names", 1)

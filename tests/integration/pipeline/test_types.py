@@ -187,7 +187,7 @@ def test_no_reader_repeats_the_flags(store: StoreUnderTest, flags: str) -> None:
     assert json.loads(Path("out.json").read_text()) == data
     with store.client.mirror("/p/") as mirror:
         assert mirror.nested() == data
-    assert "PIN=80\n" in store.run("export --prefix /p/ --format env --exclude a")
+    assert "PIN=80\n" in store.run("export --prefix /p/ --format env --exclude 'a*'")
     write_files(".", {"t.j2": '{{ key("pin") }} {{ key("a/b~") }}'})
     assert store.run("render t.j2 - --prefix /p/") == "80 x"
 

@@ -9,8 +9,8 @@ from tempfile import TemporaryDirectory
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.pipeline.source.contents import Record, SourceContents
+from kvnode.pipeline.source.file_sets import read_files
 from kvnode.pipeline.source.options import Files, ReadOptions
-from kvnode.pipeline.source.stages import Stages
 from tests.support import paths
 
 DATA = paths.DATA / "pipeline"
@@ -25,11 +25,8 @@ def write_files(folder: str | Path, files: dict[str, str | bytes]) -> None:
 
 def read(files: Files, prefix: bytes = b"", override: bool = False) -> SourceContents:
     """Returns the valid records, and the problems of the others."""
-    stages = Stages(
-        ReadOptions(prefix, REQUEST_BYTES_DEFAULT, override=override, skip_invalid=True)
-    )
-    stages.read_files(files)
-    return stages.finish()
+    options = ReadOptions(prefix, REQUEST_BYTES_DEFAULT, override=override, skip_invalid=True)
+    return read_files(files, options)
 
 
 def read_text(

@@ -18,6 +18,7 @@ def comment(old: str, new: str, key: bytes = b"k") -> str:
     plan = Mock(
         kept=None, summary=Summary(changed=1), unchanged=0, revision=1, warnings=[], skipped=[]
     )
+    plan.excluded = plan.notes = []
     plan.stamped_changes = lambda only: [(change, None)] if only == "changed" else []
     return "\n".join(comment_lines(plan, shown={key}))
 

@@ -126,6 +126,7 @@ def test_formats_and_layers(seed: int, tmp_path: Path, monkeypatch: pytest.Monke
         paths = [
             saved(str(number), *rng.choice([*texts(rng, layer).items()]))
             for number, layer in enumerate(layers)
+            if layer
         ]
         result = stored(*paths, override=True)
         assert {key: value for key, value in result.items() if value != "{}"} == keys, layers

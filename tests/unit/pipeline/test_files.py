@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from kvnode.pipeline import Files, SourceError, spool
-from kvnode.pipeline.formats.reading import Row
+from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.source.contents import Record
+from kvnode.pipeline.source.kinds import read_source
 from kvnode.pipeline.source.options import ReadOptions
 from kvnode.pipeline.source.records import sorter
-from kvnode.pipeline.source.stages import Stages
 from tests.support.files.pipeline_sources import pairs, read, read_text, write_files
 
 
@@ -27,7 +27,6 @@ def test_keys_of_a_document_go_below_its_path(tmp_path: Path) -> None:
             "db/.env": "B=2",
             "db/hosts.json": '["x"]',
             "README": "",
-            "notes.txt": "",
             ".old.yml": "a: 1",
             "db/rows.jsonl": '{"key":"own","value":"3"}',
             ".github/ci.yml": "on: push",
@@ -40,10 +39,6 @@ def test_keys_of_a_document_go_below_its_path(tmp_path: Path) -> None:
         b"/p/db/hosts": b'["x"]',
         b"/p/own": b"3",
     }
-    assert contents.warnings == [
-        f"{tmp_path}/.old.yml: left out (hidden)",
-        f"{tmp_path}/notes.txt: left out (unknown extension)",
-    ]
 
 
 def test_one_key_in_two_files(tmp_path: Path) -> None:
@@ -102,9 +97,10 @@ def test_files_for_kubernetes_are_plain_documents(tmp_path: Path) -> None:
 
 def test_a_file_name_cannot_forge_a_line_of_the_log(tmp_path: Path) -> None:
     write_files(tmp_path, {"a\n::stop\x1b.yml": "[", "b\n::stop\x1b": ""})
-    contents = read(Files(tmp_path))
-    assert contents.problems and contents.warnings
-    for message in (*contents.problems, *contents.warnings):
+    with pytest.raises(SourceError) as raised:
+        read(Files(tmp_path))
+    assert len(raised.value.problems) == 2
+    for message in raised.value.problems:
         assert str(message).isprintable() and "::stop" in str(message)
 
 
@@ -151,9 +147,8 @@ def test_sorting_through_temporary_files(override: bool, monkeypatch: pytest.Mon
     given = [
         (b"%d" % rng.randrange(1500), rng.randbytes(rng.choice([1, 9, 500]))) for _ in range(2000)
     ]
-    stages = Stages(ReadOptions(b"", 1000, override=override, skip_invalid=True))
-    stages.read_rows("s", (Row(key, value, line=1) for key, value in given))
-    contents = stages.finish()
+    options = ReadOptions(b"", 1000, override=override, skip_invalid=True)
+    contents = read_source(given, Exclusions(b"", ()), options)
     expected = sorted(dict(given if override else reversed(given)).items())
     assert [(record.key, record.value) for record in contents.records] == expected
     assert len(contents.problems) == (0 if override else len(given) - len(expected))

@@ -47,7 +47,7 @@ def test_a_byte_order_mark_is_skipped_outside_values(
     name: str, text: str | bytes, expected: dict[str, str]
 ) -> None:
     contents = read_text(text, name)
-    assert contents.problems == contents.warnings == []
+    assert contents.problems == contents.notes == []
     assert {key.decode(): value.decode() for key, value in pairs(contents).items()} == expected
 
 
@@ -60,9 +60,9 @@ def test_concatenated_files_are_read_as_without_their_marks(
 ) -> None:
     def outcome(parts: list[str]) -> object:
         contents = read_text("\n".join(parts).replace("\n", newline), name, override=True)
-        return list(contents.records), contents.problems, contents.warnings
+        return list(contents.records), contents.problems, contents.notes
 
-    parts = data.draw(st.lists(st.sampled_from(lines)))
+    parts = [lines[0], *data.draw(st.lists(st.sampled_from(lines)))]
     marked = [BOM * data.draw(st.integers(0, 2)) + part for part in parts]
     assert outcome(marked) == outcome(parts)
 
@@ -97,10 +97,12 @@ def test_a_byte_order_mark_hides_no_profile_and_no_merge_conflict() -> None:
 def test_an_invisible_character_in_a_name_is_refused(
     name: str, text: str, code: str, override: bool
 ) -> None:
-    contents = read_text(text, name, override=override)
-    [problem] = map(str, contents.problems)
+    Path(name).write_text(text)
+    with pytest.raises(SourceError) as raised:
+        validate(name, override=override)
+    [problem] = map(str, raised.value.problems)
     assert problem.startswith(f"{name}:2: ") and f"U+{code}" in problem
-    assert problem.isascii() and "secret" not in problem and not pairs(contents)
+    assert problem.isascii() and "secret" not in problem
 
 
 def test_an_escape_is_visible_and_therefore_meant() -> None:
@@ -162,7 +164,7 @@ def test_what_a_script_or_an_emoji_needs_is_accepted(name: str) -> None:
         "c",
         {"a.json": json.dumps({name: "a\u200bb"}, ensure_ascii=False), "b.env": f"{name}=a\u200bb"},
     )
-    assert not validate("c").warnings
+    assert validate("c").keys
 
 
 def test_a_space_between_words_is_accepted() -> None:

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvnode.pipeline import Files, PipelineError, SourceError, validate
+from kvnode.pipeline import Files, OptionError, PipelineError, SourceError, validate
 from tests.support.files.pipeline_sources import pairs, read, read_text, write_files
 
 
@@ -90,6 +90,7 @@ def test_a_map_may_replace_a_section_of_its_merge_key() -> None:
 
 def test_override_is_not_advised_for_options_and_schemas() -> None:
     write_files(".", {"c/.kvnode.yml": "exact: true\nexact: false", "s.yml": "a: 1\na: 2"})
+    write_files("c", {"a.yml": "a: 1"})
     for source, schema in ("c", None), ({"a": 1}, "s.yml"):
         with pytest.raises(PipelineError, match=r"given twice, .*; remove one$"):
             validate(source, schema=schema)
@@ -113,7 +114,7 @@ DOCUMENTS = maps_of(
 
 @settings(suppress_health_check=[HealthCheck.too_slow], deadline=None)
 @given(
-    layers=st.lists(DOCUMENTS, min_size=1, max_size=4),
+    layers=st.lists(DOCUMENTS.filter(bool), min_size=1, max_size=4),
     options=st.sampled_from([{}, {"exact": True}, {"lists": "numbered"}, {"json_depth": 1}]),
 )
 def test_layers_merge_as_a_library_of_rfc_7396_does(
@@ -219,7 +220,7 @@ def test_layers_merge_by_the_final_key(files: dict, expected: dict[str, str]) ->
     assert merged(*files, lists="numbered") == expected
 
 
-@pytest.mark.parametrize("name", ["/db/pw", "/p/db/pw", "/p/db", "/p"])
+@pytest.mark.parametrize("name", ["/db/pw", "/p/db/pw", "/p/db"])
 def test_a_null_may_have_the_prefix(name: str) -> None:
     write_files(".", {"a.yml": "db: {pw: x}", "b.yml": f"{name}: null"})
     assert not pairs(read(Files("a.yml", "b.yml"), b"/p/", override=True))
@@ -234,6 +235,7 @@ def test_override_changes_no_key_of_a_single_file(prefix: bytes, options: dict) 
             plain, layered = (read(Files("a.yml", **options), prefix, on) for on in (False, True))
             assert pairs(layered) == pairs(plain), (name, value)
             assert layered.problems == plain.problems, (name, value)
+            assert layered.outline.lists == plain.outline.lists, (name, value)
 
 
 @pytest.mark.parametrize("layer", ["l/0: y", "l/0/pw: null"])
@@ -259,9 +261,9 @@ def test_a_layer_leaves_no_gap_in_a_list() -> None:
 def test_the_lists_of_the_merged_source(exact: bool) -> None:
     write_files(".", {"a.yml": "l: [a, b, c]\ngone: [a]", "b.yml": "l: [[], [d]]\ngone: null"})
     contents = read(Files("a.yml", "b.yml", lists="numbered", exact=exact), b"/p/", override=True)
-    assert contents.lists == {b"/p/l": 2, b"/p/l/0": 0, b"/p/l/1": 1, b"/p/gone": 0}
-    assert read(Files("b.yml", lists="numbered", exact=exact)).lists[b"gone"] == 0
-    assert not read(Files("a.yml", "b.yml"), override=True).lists
+    assert contents.outline.lists == {b"/p/l/": 2, b"/p/l/0/": 0, b"/p/l/1/": 1, b"/p/gone/": 0}
+    assert read(Files("b.yml", lists="numbered", exact=exact)).outline.lists[b"gone/"] == 0
+    assert not read(Files("a.yml", "b.yml"), override=True).outline.lists
 
 
 # --- Spring's profiles ----------------------------------------------------------------------------
@@ -292,7 +294,7 @@ def test_documents_are_chosen_by_their_profile(documents: Any, expected: str) ->
 
 def test_a_mistyped_profile_publishes_no_defaults() -> None:
     write_files("c", PROFILES)
-    with pytest.raises(SourceError, match="profile dokcer; the source has docker, x, y, z"):
+    with pytest.raises(OptionError, match="profile dokcer; the source has docker, x, y, z"):
         merged("c", documents=["dokcer"])
 
 

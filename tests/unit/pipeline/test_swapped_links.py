@@ -132,7 +132,7 @@ def test_links_that_are_not_read_may_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def swap(*_: object) -> None:
-        for name in (".hidden.yml", "ignored.yml", "latest.log"):
+        for name in (".hidden.yml", "ignored.yml", "README"):
             link(f"c/{name}", "a.yml")
 
     monkeypatch.chdir(tmp_path)

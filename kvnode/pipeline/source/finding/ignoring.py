@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 from kvnode.pipeline.errors import OptionError, one_line
 from kvnode.pipeline.pattern_limits import check_size, with_time_limit
+from kvnode.pipeline.selection import OPTIONAL
 
 _TOKEN = re.compile(
     r"""(?sx) (?P<folders> (?<![^/]) \*\*+ / ) | (?P<rest> (?<![^/]) \*\*+ \Z ) | (?P<name> \*+ )
@@ -28,7 +29,8 @@ class IgnoreRules:
 
     def __init__(self, patterns: Sequence[str]) -> None:
         check_size(patterns, "ignore")
-        self._rules = [(text, _compile(text)) for text in patterns if text[:1] not in "#"]
+        bare = [text.removeprefix(OPTIONAL) for text in patterns]
+        self._rules = [(text, _compile(text)) for text in bare if text[:1] not in "#"]
         self._matching = with_time_limit(self._find_matching, "the patterns to ignore")
         self._used: set[str] = set()
         self.ignored: list[str] = []

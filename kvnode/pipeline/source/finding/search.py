@@ -1,7 +1,9 @@
 """Finds the files of a source.
 
-A folder is listed in sorted order, its files before its subfolders. Whatever cannot be read is an
-error, because a prune would otherwise delete its keys.
+A folder is listed in sorted order, its files before its subfolders. Each visible file is read,
+ignored by a pattern, or refused. If one were passed over, a prune would delete its keys, and an
+earlier layer's defaults would replace its values. Only READMEs, licences and a job's marker files
+are exempt.
 
 A source may be an untrusted pull request. So by default, no link may lead out of the source or into
 a .git folder, which can hold the job's token.
@@ -26,22 +28,26 @@ from kvnode.pipeline.source.finding.ignoring import IgnoreRules
 from kvnode.pipeline.source.finding.swapped_links import SourceLinks
 from kvnode.pipeline.source.options import OPTIONS_FILE
 
-HIDDEN = "left out (hidden)"
-_LIKE_OPTIONS = re.compile(r"\.kvnode(\..*|[-_]?ignore|rc)?", re.IGNORECASE)
+_OWN_FILE = re.compile(r"\.kvnode(\..*|[-_]?ignore|rc)?", re.IGNORECASE)
+_LIKE_OPTIONS = re.compile(
+    r"\.kvnode((\..*)?\.(y[aml]{1,3}|json|toml|ini|conf|cfg|txt).*|[-_]?ignore|rc)?", re.IGNORECASE
+)
+"""Those of our files that are meant as options. Others, such as .kvnode.env, are for a shell."""
+_ENV_LAYER = re.compile(r"\.env\.(?!.*(example|sample|template|dist|swp)).+")
+_HIDDEN_LAYER = "a hidden file is not read, so it overrides nothing; name it as a layer"
 _OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")  # as from a shell's <(...)
 _LICENCE_FILE = r"(([a-z]+-|un)?(licen[cs]e|copying|notice)|licen[cs]es(?=/))"
-_LICENCE_NAME = r"(apache|bsd|cc0|cc-by|[al]?gpl|lesser|mit|mpl|odbl|\d\.\d)([-\w]|\.\d)*"
+_LICENCE_NAME = r"(apache|bsd|cc0|cc-by|[al]?gpl|lesser|mit|mpl|odbl|\d\.\d)([-\w]|\.\d)*+"
 # A table may be named LICENSE too, and have parts such as LICENSE_0001 or LICENSE.dat.
 _NEVER_DATA = rf"""(?ix)
     (.*/)? (
-        \.git(ignore|attributes|keep|hub)
-      | readme (?!.*\.(csv|tsv|jsonl?|ndjson|parquet|xlsx?)\b) ([-_.][^/]*)?
+        readme (?!.*\.(csv|tsv|jsonl?|ndjson|parquet|xlsx?)\b) ([-_.][^/]*)?
       | {_LICENCE_FILE} ([-_./][^/]*)? \.(md|markdown|rst|adoc|html|pdf|rtf|docx)
       | {_LICENCE_FILE} ([-_./]{_LICENCE_NAME})? (\.txt)?
-      | (?-i:LICEN[CS]E(-[A-Z]+)+) (\.txt)?
+      | (?-i:LICEN[CS]E(-[A-Z]+)++) (\.txt)?
     )
     """
-"""Repositories have these paths, so they are left out without a warning."""
+"""Repositories have these paths, and they hold no data."""
 _JOB_FILE = re.compile(r"(^|/)(_temporary/|_SUCCESS\Z|_(started|committed)_[^/]*\Z)")
 """Spark and Hadoop write these beside the parts of a table. _temporary/ has uncommitted rows."""
 _SUBMODULE_PATH = re.compile(rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)')
@@ -49,16 +55,17 @@ _VISITS_MAX = 20  # links to links could otherwise multiply a few files without 
 
 
 class Found(NamedTuple):
-    """A file of the source, or a named folder without files.
+    """A file of the source.
 
     name: its path below its source folder, or "" if it was named by itself.
-    left_out: why it is not read, or "".
+    folder: that source folder, as it was named.
+    refusal: why it can't be read, or "".
     """
 
     path: str
     name: str
-    left_out: str = ""
-    is_empty_folder: bool = False
+    folder: str = ""
+    refusal: str = ""
 
 
 def is_bookkeeping(name: str) -> bool:
@@ -67,8 +74,8 @@ def is_bookkeeping(name: str) -> bool:
     Kubernetes keeps the real files of a mounted ConfigMap in folders such as ..data, and links to
     them. Reading those folders would give each file again.
     """
-    is_options = bool(_LIKE_OPTIONS.fullmatch(name))
-    return is_options or name in (".git", LOST_AND_FOUND) or name.startswith("..")
+    is_ours = bool(_OWN_FILE.fullmatch(name))
+    return is_ours or name in (".git", LOST_AND_FOUND) or name.startswith("..")
 
 
 def options_files(folder: str) -> list[str]:
@@ -133,38 +140,43 @@ class FileFinder:
         own_folder = Path(os.path.realpath(written.parent))
         return self._admit_link({own_folder, *self._roots}, path)
 
-    def files_in(self, folder: str, rules: IgnoreRules, with_tables: bool) -> list[Found]:
-        """Returns the files below a folder, except the ignored ones and those that are no data."""
+    def files_in(
+        self, folder: str, rules: IgnoreRules, with_tables: bool, is_layer: bool
+    ) -> list[Found]:
+        """Returns the files below a folder, except the ignored, hidden and exempt ones."""
+        problem_count = len(self.problems)
+        files = []
         try:
-            files = [*self._walk(folder, rules, with_tables, below="", parents=())]
+            for found in self._walk(folder, rules, with_tables, below="", parents=()):
+                if self._is_expected(found, is_layer):
+                    files.append(found._replace(folder=folder))
         except RecursionError:
             self.refuse(folder, "its folders are nested too deeply")
-            return []
-        if not files and not rules.ignored:
-            return [Found(folder, "", is_empty_folder=True)]
-        read = {file.path for file in files if not file.left_out}
-        expected = [f for f in files if not (f.left_out and re.fullmatch(_NEVER_DATA, f.path))]
-        if files and not read:
-            self._refuse_no_files(folder, [file.path for file in expected], with_tables)
-        for path in () if self._takes_all else sorted(read):
-            if path != (plain_path := detection.without_gzip_suffix(path)) and plain_path in read:
+        read = {file.path for file in files if not file.refusal}
+        if not (read or rules.ignored or self.problems[problem_count:]):
+            self.refuse(folder, self._explain_no_files(with_tables))
+        for path in sorted(read):
+            plain_path = detection.without_gzip_suffix(path)
+            if plain_path != path and plain_path in read and not self._takes_all:
                 self.refuse(path, "the file without .gz is here too; remove or ignore one")
-        return expected
+        return files
 
-    def _refuse_no_files(self, folder: str, left_out: list[str], with_tables: bool) -> None:
+    def _is_expected(self, found: Found, is_layer: bool) -> bool:
+        """Returns whether a file counts as a part of the source, even if it can't be read."""
+        if found.refusal == _HIDDEN_LAYER:
+            return is_layer and Path(os.path.realpath(found.path)) not in self._roots
+        return not (found.refusal and re.fullmatch(_NEVER_DATA, found.path))
+
+    def _explain_no_files(self, with_tables: bool) -> str:
         extensions = ", ".join(detection.EXTENSIONS)
+        if self._takes_all:
+            return "it has no files"
         if with_tables:
-            reason = f"no file ends in .csv, .tsv, {extensions}"
-        else:
-            reason = (
-                f"no file ends in {extensions}; "
-                "--format files stores each file as one value, and --key-template reads CSV"
-            )
-        self.refuse(folder, reason)
-        for path in left_out:
-            if not detection.is_csv(path) and (reason := _explain_format(path)):
-                self.refuse(path, reason)
-                break
+            return f"it has no files that end in .csv, .tsv, {extensions}"
+        return (
+            f"it has no files that end in {extensions}; "
+            "--format files stores each file as one value, and --key-template reads CSV"
+        )
 
     def _walk(
         self,
@@ -191,13 +203,14 @@ class FileFinder:
                 continue
             # A folder named .env is usually a Python environment.
             if name.startswith(".") and (name != ".env" or is_folder) and not self._takes_all:
-                yield Found(path, relative, HIDDEN)
+                if _ENV_LAYER.fullmatch(name) and not is_folder:
+                    yield Found(path, relative, refusal=_HIDDEN_LAYER)
             elif error:
                 self.refuse(path, error)
             elif not (
                 is_folder or self._takes_all or detection.is_read_in_folder(name, with_tables)
             ):
-                yield Found(path, relative, f"left out ({_explain_unread(path)})")
+                yield Found(path, relative, refusal=_explain_unread(path))
             elif not self._admit_visit(path, f"{real_path}/{name}", is_link):
                 continue
             elif is_folder:
@@ -278,7 +291,7 @@ def _is_job_file(path: str, with_tables: bool) -> bool:
 def _explain_unread(path: str) -> str:
     if detection.is_csv(path):
         return "CSV needs --key-template"
-    return _explain_format(path) or "unknown extension"
+    return _explain_format(path) or "its extension names no format, so rename it"
 
 
 def _explain_format(path: str) -> str:

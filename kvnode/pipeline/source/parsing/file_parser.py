@@ -14,7 +14,7 @@ from kvnode.pipeline.formats.reading import FormatError, Row
 from kvnode.pipeline.source.decoding import encrypted_or_pointer, other_formats
 from kvnode.pipeline.source.decoding.content import Content
 from kvnode.pipeline.source.decoding.text import LINE_CHARACTERS_DEFAULT, Text
-from kvnode.pipeline.source.options import Files, Shape
+from kvnode.pipeline.source.options import Files, ReadOptions
 from kvnode.pipeline.source.parsing import partitions
 from kvnode.pipeline.source.parsing.settings import parse_alone
 from kvnode.pipeline.source.parsing.table_hints import with_table_hint
@@ -46,16 +46,18 @@ class Opened(NamedTuple):
 class FileParser:
     """Opens the files of one source. Errors of all methods: FormatError."""
 
-    def __init__(self, files: Files, shape: Shape, record_bytes_max: int) -> None:
+    def __init__(self, files: Files, options: ReadOptions) -> None:
+        shape = options.shape
         self._files = files
+        self._has_layers = options.override
         self._encoding = shape.encoding or "UTF-8"
-        self._line_max = max(LINE_CHARACTERS_DEFAULT, _ESCAPED_BYTES_MAX * record_bytes_max)
+        self._line_max = max(LINE_CHARACTERS_DEFAULT, _ESCAPED_BYTES_MAX * options.record_bytes_max)
         self._template = None
         if shape.key_template:
             self._template = KeyTemplate(shape.key_template, shape.value_field, bool(shape.exact))
 
-    def open(self, content: Content, path: str, is_over_settings: bool) -> Opened:
-        """`is_over_settings` says that the file is a layer over settings."""
+    def open(self, content: Content, path: str, found_name: str) -> Opened:
+        """`found_name` is the file's path below its source folder, or "" if it was named."""
         # The name of other .gz files says nothing: `export -o a.yml.gz` writes plain JSONL.
         name = detection.without_gzip_suffix(path) if content.is_compressed else path
         format = self._files.format or detection.by_name(name)
@@ -65,13 +67,14 @@ class FileParser:
         text = self.decode(content, format)
         if not format and detection.is_csv(name):
             format = detection.by_start(text.start) or "csv"  # `export -o a.csv` writes JSONL
-        elif not format and is_over_settings and not text.start.strip():
-            format = "yaml"  # as from a failed <(sops -d prod.yml)
+        elif not format and self._has_layers and not text.start.strip():
+            # As from a failed <(sops -d prod.yml). --allow-empty must not take it for a table.
+            format = "yaml"
         format = format or detection.by_start(text.start)
         if format == "jsonl" and re.match(r"\s*\[\s*\{", text.start):
             raise FormatError(1, "this is a JSON array, and not JSONL; give --format json")
         if self._template and format in (None, "csv", "jsonl", "json"):
-            return _open_table(text, format, path, self._template)
+            return _open_table(text, format, path, found_name, self._template)
         if format == "jsonl":
             return Opened(format, text, _read_records(text))
         if format is None:
@@ -108,7 +111,9 @@ class FileParser:
         return Opened(format, text, read_dump(whole) if read_dump else None)
 
 
-def _open_table(text: Text, format: str | None, path: str, template: KeyTemplate) -> Opened:
+def _open_table(
+    text: Text, format: str | None, path: str, found_name: str, template: KeyTemplate
+) -> Opened:
     first = text.start.lstrip()[:1]
     format = format or {"[": "json", "{": "jsonl"}.get(first, "csv")
     if format == "json" and first != "[":  # many programs write JSONL into files named .json
@@ -118,7 +123,7 @@ def _open_table(text: Text, format: str | None, path: str, template: KeyTemplate
             # Such as an API's error, saved as a part. A syntax error is the more useful message.
             faults = parse_alone(text.peek().encode(), "json", path).invalid
             raise faults[0] if faults else FormatError(0, _NOT_A_TABLE)
-    partitions.check_columns(path, text, format)
+    partitions.check_columns(found_name, text, format)
     if format == "csv":
         return Opened(format, text, tables.read_csv(text.start, text.lines(), template), True)
     if format == "jsonl":

@@ -27,7 +27,10 @@ _CONVERT_JSON = (
 
 
 def check_columns(path: str, text: Text, format: str) -> None:
-    """Raises FormatError if a part's path has a folder name=value that is no field of its rows."""
+    """Raises FormatError if a part's path has a folder name=value that is no field of its rows.
+
+    path: only the part below the source folder. The folders that the user has typed are meant.
+    """
     if not (names := [*map(unquote, _FOLDER.findall(path))]):
         return
     fields = find_header(text.start).names if format == "csv" else json_fields(text.first_line())
@@ -38,5 +41,5 @@ def check_columns(path: str, text: Text, format: str) -> None:
             0,
             f"the rows lack a column that is only in a folder's name ({', '.join(lost)}); "
             f"convert the table's FOLDER into one file with `{command}`, and import that. "
-            "To do without the column, run the import from inside that folder",
+            "To do without the column, name that folder itself as the source",
         )

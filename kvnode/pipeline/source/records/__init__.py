@@ -1,1 +1,1 @@
-"""The last stage: makes sorted records, and notes the files that gave none."""
+"""The last stage: makes keys of rows and of trees, and sorts them."""

@@ -18,9 +18,13 @@ _RECORD_OVERHEAD_BYTES = 170  # of a record's Python objects
 
 
 class RecordSorter:
-    """choose: gets two records of one key in the order of their arrival, and returns one."""
+    """choose: gets two records of one key in the order of their arrival, and returns one.
+
+    added: the number of records so far.
+    """
 
     def __init__(self, progress: Progress, choose: Callable[[Record, Record], Record]) -> None:
+        self.added = 0
         self._progress = progress
         self._choose = choose
         self._run: list[Record] = []
@@ -31,6 +35,7 @@ class RecordSorter:
 
     def add(self, records: list[Record], size: int) -> None:
         """Adds records whose keys and values have `size` bytes."""
+        self.added += len(records)
         self._run += records
         self._run_bytes += size + _RECORD_OVERHEAD_BYTES * len(records)
         if self._run_bytes > PIPELINE_RUN_BYTES:

@@ -131,7 +131,7 @@ def test_values_are_stored_as_written(
     name: str, text: str, expected: dict[str, str], encoding: str
 ) -> None:
     contents = read_text((("\ufeff" if "16" in encoding else "") + text).encode(encoding), name)
-    assert contents.problems == contents.warnings == []
+    assert contents.problems == contents.notes == []
     assert {key.decode(): value.decode() for key, value in pairs(contents).items()} == expected
 
 
@@ -266,8 +266,8 @@ def test_profiles_can_be_stored_whole() -> None:
     assert pairs(read_text(text, "a.yml", format="files")) == {b"a.yml": text}
 
 
-def test_consul_flags_cause_a_warning() -> None:
-    [warning] = read_text('[\n{"key":"a","flags":7,"value":""}]', "a.json").warnings
+def test_consul_flags_get_a_note() -> None:
+    [warning] = read_text('[\n{"key":"a","flags":7,"value":""}]', "a.json").notes
     assert warning.startswith("a.json:2: Consul's flags are dropped")
 
 

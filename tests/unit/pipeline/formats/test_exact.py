@@ -46,7 +46,6 @@ def test_generated_documents(data: dict, lists: str, json_depth: int | None) -> 
             path.write_bytes(text)
             contents = read(Files(path, exact=True, lists=lists, json_depth=json_depth), b"/p/")
         assert not contents.problems
-        assert all("collides with" in warning for warning in contents.warnings)
         return contents
 
     stored = imported(json.dumps(data).encode(), "json")
@@ -98,8 +97,6 @@ def test_which_values_look_exact(values: bytes, expected: bool) -> None:
 @pytest.mark.parametrize(
     ("files", "expected"),
     [
-        ({"role.yml": "{}", "role/web.yml": "a: 1"}, "role has a value"),
-        ({"role.yml": "web: 1", "role/web.yml": "a: 1"}, "role/web has a value"),
         ({"a.yml": "{a: " * 101 + "1" + "}" * 101}, "nested deeper"),
         ({"a.yml": "a: 1", "b.jsonl": '{"key": "b~", "value": "text"}'}, "an exact name"),
     ],

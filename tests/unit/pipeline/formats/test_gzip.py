@@ -89,7 +89,10 @@ def test_other_gzip_files_are_not_decompressed() -> None:
     write_files("t", files)
     assert [*pairs(read(Files("t", format="files"))).values()] == [*files.values()]
     write_files("t", {"d.jsonl.gz": compress(RECORD)})
-    assert pairs(read(Files("t"))) == {b"a": b"1"}
+    with pytest.raises(SourceError) as raised:
+        validate("t")
+    assert [problem.source for problem in raised.value.problems] == [f"t/{name}" for name in files]
+    assert pairs(read(Files("t", ignore=[*files]))) == {b"a": b"1"}
     with pytest.raises(SourceError, match="only for JSONL"):
         validate("t/c.yml.gz")
 

@@ -28,7 +28,7 @@ def table(name: str, text: str | bytes, template: str | None = "{sku}", **more: 
 
 def records(files: Files) -> dict[str, str]:
     contents = read(files)
-    assert contents.problems == contents.warnings == []
+    assert contents.problems == contents.notes == []
     return {key.decode(): value.decode() for key, value in pairs(contents).items()}
 
 
@@ -188,8 +188,9 @@ def test_the_error_shows_the_option(name: str, text: str) -> None:
 
 def test_a_folder() -> None:
     write_files("c", {"eu/a.csv": "sku\n1", "b.yml": "port: 80"})
-    assert validate("c").warnings == ["c/eu/a.csv: left out (CSV needs --key-template)"]
-    assert "needs a table" in refusal(Files("c/b.yml", key_template="{sku}"))
+    assert "c/eu/a.csv: CSV needs" in refusal(Files("c"))
+    with pytest.raises(OptionError, match="needs a table"):
+        validate(Files("c/b.yml", key_template="{sku}"))
     Path("c/.kvnode.yml").write_text("key-template: {sku}")
     assert "in quotes" in refusal(Files("c"))
     Path("c/.kvnode.yml").write_text("key-template: '{sku}'")

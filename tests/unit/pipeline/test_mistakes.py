@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
 
-from kvnode.pipeline import Files, PipelineError, SourceError, validate
+from kvnode.pipeline import Files, OptionError, PipelineError, SourceError, validate
 from tests.support.files.pipeline_sources import write_files
 from tests.support.paths import ROOT
 
@@ -16,33 +17,17 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.parametrize("override", [False, True])
-@pytest.mark.parametrize(
-    ("name", "text"),
-    [
-        ("b.yml", "server.max-size: secret"),
-        ("b.properties", "server.max_size=secret"),
-        ("b.env", "SERVER_MAX_SIZE=secret"),
-    ],
-)
-def test_names_that_collide(name: str, text: str, override: bool) -> None:
-    write_files(".", {"a.yml": "server:\n  max-size: 1", name: text})
-    found = validate(["a.yml", name], prefix="/p", override=override)
-    [warning] = found.warnings
-    assert found.keys == 2 and warning.startswith(f"{name}:1: /p/") and "secret" not in warning
-    assert "collides with /p/server/max-size from a.yml:2" in warning
-    assert "`kvnode exec` refuses" in warning
+def test_layers_with_the_names_of_different_variables() -> None:
+    write_files(".", {"a.yml": "jdk11: a\nmax-size: 1", "b.yml": "jdk-11: b\nmaxSize: 2"})
+    assert validate(["a.yml", "b.yml"], override=True).keys == 4
 
 
-def test_names_of_different_variables_do_not_collide() -> None:
-    Path("a.yml").write_text("jdk11: a\njdk-11: b\nmax-size: 1\nmaxSize: 2")
-    assert not validate("a.yml").warnings
-
-
-def test_each_kind_gets_one_line() -> None:
-    write_files("c", {f"{number}.yml": "a.b: 1\na_b: 1" for number in range(30)})
-    [warning] = validate("c").warnings
-    assert warning.startswith("c/0.yml:") and " and 29 more: " in warning
+@pytest.mark.parametrize("exact", [False, True])
+@pytest.mark.parametrize("text", ["web: 1", "web: {}"])
+def test_a_file_and_a_folder_that_contradict_each_other(text: str, exact: bool) -> None:
+    write_files("c", {"role.yml": text, "role/web.yml": "a: 1"})
+    with pytest.raises(SourceError, match=r"name role/web is given twice, at c/role\.yml:1"):
+        validate("c", exact=exact)
 
 
 @pytest.mark.parametrize(
@@ -60,10 +45,10 @@ def test_an_encrypted_value(name: str, text: str) -> None:
     with pytest.raises(SourceError, match=f"{name}:1: this value is encrypted") as raised:
         validate(name)
     assert "secret" not in str(raised.value)
-    assert not validate(Files(name, allow_encrypted=True)).warnings
+    assert validate(Files(name, allow_encrypted=True)).keys
 
 
-def test_comments_get_no_warning() -> None:
+def test_comments_are_not_checked() -> None:
     comment = "'{cipher}b'"
     files = {
         "a.yml": f"a: 1 # {comment}",
@@ -73,7 +58,7 @@ def test_comments_get_no_warning() -> None:
         "README.md": comment,
     }
     write_files("c", files)
-    assert not validate("c").warnings
+    assert validate("c").keys
 
 
 @pytest.mark.parametrize(
@@ -87,14 +72,14 @@ def test_comments_get_no_warning() -> None:
 )
 def test_no_guess_at_an_intention(name: str, text: str, override: bool) -> None:
     write_files("c", {name: text, "other.yml": "a: 1"})
-    assert not validate("c", override=override).warnings
+    assert validate("c", override=override).keys
 
 
-def test_ordinary_input_gets_no_warning() -> None:
+def test_ordinary_input_is_valid() -> None:
     rows = '{"key": "a/b", "value": "{{ x }}"}\n{"key": "a.b", "value": ""}'
     write_files("c", {"rows.jsonl": rows, "eu/a.json": '{"a":{"b":[{"c/d":{}}]}}'})
     for folder in "c", *(ROOT / "examples" / name for name in ("dns", "shop", "traefik")):
-        assert not validate(folder).warnings
+        assert validate(folder).keys
 
 
 PORT = {"type": "object", "properties": {"port": {"type": "integer"}}}
@@ -123,13 +108,27 @@ OLD_DIALECT = {"$schema": "http://json-schema.org/draft-07/schema#"}
 )
 def test_a_schema_that_matches_nothing(schema: dict, expected: str | None) -> None:
     write_files("c", {"web.yml": "port: eighty", "db.yml": "port: 1"})
-    warnings = validate("c", schema=schema).warnings
-    assert [expected in warning for warning in warnings] == ([True] if expected else [])
+    if expected == "matched no value":
+        with pytest.raises(OptionError, match=expected):
+            validate("c", schema=schema)
+    else:
+        notes = validate("c", schema=schema).notes
+        assert [expected in note for note in notes] == ([True] if expected else [])
+
+
+def test_a_schema_for_one_file_of_a_large_folder() -> None:
+    write_files(
+        "c", {f"{name}.json": json.dumps(dict.fromkeys(range(999), 1)) for name in "abcdef"}
+    )
+    write_files("c", {"web.yml": "port: 80"})
+    with pytest.raises(OptionError, match="matched no value"):
+        validate("c", schema=PORT)
+    assert validate("c", schema={"properties": {"web": PORT}}).keys == 5995
 
 
 def test_a_format_is_checked() -> None:
     schema = {"properties": {"ip": {"format": "ipv4"}, "url": {"format": "uri"}}}
-    assert not validate({"ip": "10.0.0.1"}, schema=schema).warnings
+    assert validate({"ip": "10.0.0.1"}, schema=schema).keys
     with pytest.raises(SourceError, match=r'the rule format: "ipv4"$'):
         validate({"ip": "10.0.0"}, schema=schema)
     with pytest.raises(SourceError, match=r'the rule format: "uri"$'):
@@ -140,8 +139,8 @@ def test_a_format_is_checked() -> None:
 def test_the_format_of_a_number_is_named(dialect: dict) -> None:
     Path("a.yml").write_text("port: 99999999999")
     schema = {"properties": {"port": {"format": "int32"} | dialect}}
-    [warning] = validate("a.yml", schema=schema).warnings
-    assert "`format` is ignored for int32" in warning
+    [note] = validate("a.yml", schema=schema).notes
+    assert "`format` is ignored for int32" in note
 
 
 PROFILES = {"app.yml": "a: 1", "app-prod.yml": "a: 2"}
@@ -151,13 +150,13 @@ ROW = '{"key": "a", "value": "1"}\n'
 def test_a_source_without_keys() -> None:
     write_files("c", {"a.yml": "# soon"})
     for source in "c", Files("c", ignore="*.yml"):
-        assert validate(source).warnings == ["the source has no keys"]
+        assert validate(source).keys == 0
 
 
 @pytest.mark.parametrize(
     ("files", "source", "expected"),
     [
-        ({}, Files("c", ignore=["app.yml", "c/app-*"]), "c/app-* matches no file"),
+        ({}, Files("c", ignore=["app.yml", "c/app-*"]), "c/app-*') selects nothing"),
         ({".kvnode.yml": "ignore: [c/app.yml]"}, Files("c"), "c/app.yml matches no file"),
         ({".kvnode.yml": "ignore: [./app.yml]"}, Files("c"), "./app.yml matches no file"),
         *(
@@ -216,7 +215,7 @@ def test_profiles_in_a_folder(extension: str) -> None:
         with pytest.raises(SourceError, match=f"{base}: it would override {profile}.* in order"):
             validate(source, override=True)
     for source in [base, profile], [f"./{profile}", base]:
-        assert not validate(source, override=True).warnings
+        assert validate(source, override=True).keys
 
 
 @pytest.mark.parametrize(
@@ -229,7 +228,12 @@ def test_profiles_in_a_folder(extension: str) -> None:
         ("dev/a.yml", "prod/a.yml", False, True),
         ("10-b.yml", "9-a.yml", False, True),
         ("10-app-b.yml", "20-app.yml", True, True),
-        ("2027-01-05.yml", "2027-01-06.yml", True, True),
+        ("2027-01-05.yml", "2027-01-06.yml", False, True),
+        ("db.yml", "db_05.01.2027.yml", False, True),
+        ("db-20270105T1200.yml", "db-20270105T1300.yml", False, True),
+        ("1999-a.yml", "2000-b.yml", True, True),
+        ("config.sample.yml", "config.yml", False, True),
+        ("config.local.yml", "config.yml", False, False),
         ("base.yml", "prod.yml", True, True),
         ("app.yml", "app_prod.yml", True, True),
         ("z.yml", "prod/a.yml", True, True),
@@ -254,15 +258,6 @@ def test_defaults_that_would_restore_a_removed_key() -> None:
     write_files(".", {"a.yml": "pw: 1", "c/app-prod.yml": "pw: null", "c/app.yml": "pw: 2"})
     with pytest.raises(SourceError, match="it would override"):
         validate(Files("a.yml", "c", file_names=False), override=True)
-
-
-def test_a_hidden_layer_is_not_passed_over() -> None:
-    write_files("c", {".env": "PW=default", ".env.production": "PW=real", ".env.example": "PW="})
-    with pytest.raises(SourceError, match=r"\.env\.production: .* name it") as raised:
-        validate("c", override=True)
-    assert len(raised.value.problems) == 1
-    for source in Files("c", ignore=".env.production"), ["c", "c/.env.production"]:
-        assert validate(source, override=True).keys == 1
 
 
 def test_a_schema_judges_a_number_that_no_double_holds() -> None:

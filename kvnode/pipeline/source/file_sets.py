@@ -1,0 +1,120 @@
+"""Reads a source of files, and checks that each file and each option has had its effect."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from dataclasses import replace
+
+from kvnode.pipeline.errors import Problem
+from kvnode.pipeline.formats.reading import Allowance
+from kvnode.pipeline.selection import OPTIONAL, nothing_selected
+from kvnode.pipeline.source.contents import SourceContents
+from kvnode.pipeline.source.finding.listing import Listing, list_files
+from kvnode.pipeline.source.finding.search import Found, unreadable
+from kvnode.pipeline.source.options import STDIN, Files, ReadOptions
+from kvnode.pipeline.source.parsing.file_parser import EXTRACT_ROWS
+from kvnode.pipeline.source.parsing.parsed_files import parse_files
+from kvnode.pipeline.source.problems import FatalProblem
+from kvnode.pipeline.source.stages import Part, collect, finish
+
+_NO_KEYS = "it has no keys, as after a failed command, so repair it"
+_NO_KEYS_IN_JSON = f"{_NO_KEYS}; if it is a setting that is only [], rename it to end in .yml"
+_NO_ROWS = "it has no rows; if that is intended, add --allow-empty"
+_EMPTY_VALUE = (
+    "it is empty, and would replace a value that is not; if that is intended, add --allow-empty"
+)
+
+
+def read_files(files: Files, options: ReadOptions) -> SourceContents:
+    """Errors: SourceError, PipelineError, OSError."""
+    listing = list_files(files, options)
+    options = replace(options, shape=listing.shape)
+    allowance = Allowance()
+    readable = [found for found in listing.files if not found.refusal]
+    collected = collect(parse_files(readable, files, options, allowance), options, allowance)
+    listing.links.check_unchanged()
+
+    problems = [*listing.problems, *_refused_files(listing)]
+    empty_parts = []
+    if options.prune or options.override:
+        for found, part in zip(readable, collected.parts, strict=True):
+            if _is_empty_table(part):
+                empty_parts.append(Problem(part.file.path, 0, _NO_ROWS))
+            elif _is_keyless(part, options):
+                cause = _NO_KEYS_IN_JSON if part.file.format == "json" else _NO_KEYS
+                reason = f"{cause}; {listing.how_to_ignore(found)}"
+                problems.append(FatalProblem(part.file.path, 0, reason))
+
+    # What an invalid file has is unknown, so its problem is the one to report.
+    if not problems and (options.skip_invalid or not collected.problems):
+        _require_table(files, collected.parts)
+        _require_profiles(files, listing, collected.parts)
+
+    contents = finish(collected, options, allowance, problems, files.allow_encrypted)
+    return replace(
+        contents,
+        paths=[os.path.realpath(path) for path in listing.paths if path != STDIN],
+        piped=listing.is_piped,
+        exclude=_patterns_to_exclude(listing, options),
+        empty_parts=empty_parts,
+        empty_values=_empty_values(contents, readable) if files.format == "files" else {},
+    )
+
+
+def _refused_files(listing: Listing) -> Iterator[Problem]:
+    for found in listing.files:
+        if found.refusal:
+            yield unreadable(found.path, f"{found.refusal}; {listing.how_to_ignore(found)}")
+
+
+def _is_empty_table(part: Part) -> bool:
+    """Data warehouses write such parts on purpose."""
+    return part.file.format in ("csv", "jsonl") and not (part.has_keys or part.problems)
+
+
+def _is_keyless(part: Part, options: ReadOptions) -> bool:
+    """A failed `sops -d` leaves an empty file, which looks as if all its keys had been removed.
+
+    A prune would delete them, and an earlier layer's defaults would replace their values.
+    """
+    is_refused_anyway = not part.file.format or (part.problems and not options.skip_invalid)
+    return not (part.has_keys or is_refused_anyway)
+
+
+def _empty_values(contents: SourceContents, files: list[Found]) -> dict[bytes, Problem]:
+    """With the format `files`, an empty file has a key. It must not replace a password."""
+    return {
+        record.key: Problem(files[record.file].path, 0, _EMPTY_VALUE)
+        for record in contents.records
+        if not record.value
+    }
+
+
+def _require_table(files: Files, parts: list[Part]) -> None:
+    """A template in .kvnode.yml may stay unused, because settings can be imported alone."""
+    has_keys = any(part.has_keys for part in parts)
+    if files.shape.key_template and has_keys and not any(part.file.is_table for part in parts):
+        explanation = f"it needs a table: CSV, JSONL or a JSON array of objects; {EXTRACT_ROWS}"
+        raise nothing_selected("--key-template", explanation)
+
+
+def _require_profiles(files: Files, listing: Listing, parts: list[Part]) -> None:
+    """With a mistyped profile, the import would publish the defaults."""
+    known = {profile for part in parts for profile in part.profiles}
+    needs_none = not (known or files.shape.profiles or listing.has_folder)
+    if needs_none or not parts:
+        return
+    stems = tuple(os.path.splitext(part.file.path)[0] for part in parts)
+    for profile in listing.shape.profiles:
+        if profile not in known and not any(stem.endswith(f"-{profile}") for stem in stems):
+            others = ", ".join(sorted(known)) or "none"
+            explanation = f"no document is for the profile {profile}; the source has {others}"
+            raise nothing_selected("--documents", explanation)
+
+
+def _patterns_to_exclude(listing: Listing, options: ReadOptions) -> list[str]:
+    """A named file need not have the keys of its folder's patterns, unless it is to prune."""
+    if listing.has_folder or options.prune:
+        return listing.exclude
+    return [OPTIONAL + pattern.removeprefix(OPTIONAL) for pattern in listing.exclude]
