@@ -54,17 +54,17 @@ from kvnode.pipeline.planning.deletion_limits import (
     check_limit,
 )
 from kvnode.pipeline.planning.plan_file import read_plan, write_plan
+from kvnode.pipeline.planning.republishing import read_mapping
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
 from kvnode.pipeline.planning.rollback import Rollback
 from kvnode.pipeline.planning.stale_keys import check_contradictions, loses_data
-from kvnode.pipeline.planning.stored_numbers import with_stored_numbers
 from kvnode.pipeline.planning.writer import ChangeWriter, check_atomic_patterns, check_atomic_size
 from kvnode.pipeline.prefix_counts import empty_prefix, maybe_count, prefix_hint, require_matches
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.contents import Record, SourceContents
-from kvnode.pipeline.source.kinds import Source, Store, is_nested, read_keys, read_source, shape_of
+from kvnode.pipeline.source.kinds import Source, Store, read_keys, read_source, shape_of
 from kvnode.pipeline.source.options import OPTIONS_FILE, PathName, ReadOptions
 from kvnode.pipeline.source.outline import Outline
 from kvnode.pipeline.source.schema import Schema, load_schema
@@ -112,7 +112,8 @@ def plan(
     override: later files are layers over earlier ones. The later value wins, and null removes.
         With this or `prune`, a file without keys is an error.
     exact, lists, json_depth: how nested data and files become keys, as for `Files`. With `exact`,
-        every mapping is nested data, such as the result of `Mirror.nested(exact=True)`.
+        every mapping is nested data, such as the result of `Mirror.nested(exact=True)`. By default,
+        a mapping gets the layout of the keys that already hold it, and keeps their types.
     skip_invalid: leave out invalid records, and list them in `Plan.skipped`.
     max_record_bytes: the size limit for a key plus its value, unless the source is a store.
     revision: compare with this revision instead of the current one. It may be a time, in any of
@@ -144,9 +145,13 @@ def plan(
         checks_files=schema is not None,
         schema=load_schema(schema),
     )
-    contents = read_source(source, given, options)
-    if isinstance(source, Mapping) and is_nested(source, exact):
-        contents = _with_stored_numbers(contents, client, prefix, revision)
+    if isinstance(source, Mapping):
+        contents = despite_compactions(
+            lambda: read_mapping(source, given, options, open_reader(client, prefix, revision)),
+            revision,
+        )
+    else:
+        contents = read_source(source, given, options)
     contents, exclusions = _hold_back(contents, given, client, options, revision)
     has_skipped = bool(contents.problems)
     target = Target(prefix, exclusions, prune, skip_existing, contents.outline, has_skipped)
@@ -182,16 +187,6 @@ def _hold_back(
     if not is_first_import:
         require_matches(own, client, prefix, revision, option=f"{OPTIONS_FILE}: exclude")
     return replace(contents, records=records, excluded=excluded), exclusions
-
-
-def _with_stored_numbers(
-    contents: SourceContents, client: Client | RecordedPast, prefix: bytes, revision: When
-) -> SourceContents:
-    def read() -> SourceContents:
-        reader = open_reader(client, prefix, revision)
-        return replace(contents, records=with_stored_numbers(contents.records, reader))
-
-    return despite_compactions(read, revision)
 
 
 def load_plan(client: Client, path: PathName, *, progress: Progress = no_progress) -> Plan:

@@ -80,9 +80,9 @@ def test_text_that_only_ruby_would_convert_gets_quotes(store: StoreUnderTest) ->
 
 @on_one_store
 @pytest.mark.parametrize("prefix", ["", "/", "/p/", "p/"])
-@pytest.mark.parametrize("flags", ["", "--lists numbered"])
+@pytest.mark.parametrize("flags", ["", "--override", "--lists numbered"])
 def test_a_name_at_the_top_keeps_its_slash(store: StoreUnderTest, prefix: str, flags: str) -> None:
-    data = {"/api": {"pin": "80", "/v1": ["a"]}, "/web/ui": 1, "/": "home", "web": {"/ui2": 2}}
+    data = {"/api": {"pin": "80", "/v1": ["a"]}, "/docs/ui": 1, "/": "home", "web": {"/ui2": 2}}
     Path("in.json").write_text(json.dumps(data))
     store.run(f"import in.json {flags}" + f" --prefix {prefix}" * bool(prefix))
     with store.client.mirror(prefix) as mirror:
