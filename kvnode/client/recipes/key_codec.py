@@ -23,7 +23,7 @@ import json
 import re
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import NamedTuple, Protocol
 
 from kvnode.client.recipes.key_types import (
@@ -46,6 +46,9 @@ from kvnode.client.recipes.spellings import YAML_WORDS, is_json, is_list, is_lit
 LIST_FORMS = "json", "numbered", "padded"
 _GUESSED_STARTS = frozenset(bytes([start]) for start in b"-0123456789tTfFnN~[{")
 _BRACKETS_SURELY_GUESSED = 40
+_SLASH = ord("/")
+_PLAIN_ROLES = NAME + ITEM + UNQUOTED_NAME
+"""The roles of a part that is a whole name as it stands."""
 _BARE_TILDE = re.compile(rb"~(?![01])")
 
 
@@ -69,6 +72,7 @@ class Path(NamedTuple):
 
 
 TOP = Path()
+_new_path = partial(tuple.__new__, Path)  # it takes half as long as Path(...)
 
 
 @dataclass(slots=True)
@@ -108,7 +112,11 @@ class Codec:
         role = UNQUOTED_NAME if is_unquoted else NAME
         if self.exact:
             part = escape_name(name)
-            return Path((*path.parts, part), path.roles + (role if part == name else ESCAPED))
+            return _new_path(
+                ((*path.parts, part), path.roles + (role if part == name else ESCAPED))
+            )
+        if name and _SLASH not in name:
+            return _new_path(((*path.parts, name), path.roles + role))
         if not path.parts and name[:1] in (b"", b"/"):
             if is_folder and key_below(self.prefix, name + b"/") == self.prefix:
                 return TOP
@@ -142,12 +150,14 @@ class Codec:
     def path_of(self, key: bytes, metadata: bytes = b"") -> Path:
         """Returns the path of a key below the prefix."""
         parts = key[len(self.prefix) :].split(b"/")
-        recorded = key_type(metadata).levels[: len(parts)]
+        recorded = key_type(metadata).levels[: len(parts)] if metadata else ""
         roles = recorded.ljust(len(parts), ESCAPED if self.exact else NAME)[::-1]
-        return Path(tuple(parts), roles)
+        return _new_path((tuple(parts), roles))
 
     def steps(self, path: Path) -> list[tuple[bytes, str]]:
         """Returns the names on the way to a path as their author wrote them, each with its role."""
+        if not path.roles.strip(_PLAIN_ROLES):
+            return [*zip(path.parts, path.roles)]  # noqa: B905
         steps: list[tuple[bytes, str]] = []
         for part, role in zip(path.parts, path.roles, strict=True):
             if role == CONTINUED and steps:
@@ -197,6 +207,8 @@ class Codec:
         """A recorded kind holds only if the value fits it. Errors: UnicodeDecodeError."""
         if recorded in (BINARY, TEXT):
             return recorded
+        if recorded == GUESS and data[:1] not in _GUESSED_STARTS:
+            return TEXT
         if recorded in (JSON, EXACT):
             return JSON if is_json(data) else TEXT
         text = data.decode()

@@ -47,12 +47,9 @@ class Converter:
         self._decode = json.JSONDecoder(parse_int=number, parse_float=number).decode
         self._unquoted = unquoted
 
-    def name(self, name: bytes, role: str) -> Any:
-        """Converts a name. Errors: UnicodeDecodeError."""
-        text = name.decode()
-        if self._unquoted and role == key_types.UNQUOTED_NAME and _has_type(text):
-            return self._unquoted(text)
-        return text
+    def unquoted_name(self, name: str) -> Any:
+        """Converts a name that had no quotes in YAML."""
+        return self._unquoted(name) if self._unquoted and _has_type(name) else name
 
     def value(self, value: Value) -> Any:
         """Converts a value. Errors: UnicodeDecodeError."""
@@ -145,8 +142,10 @@ def _insert(folder: _Folder, prefix: bytes, steps: Steps, value: Any, converter:
     """Errors: ValueError with the fault."""
     last = len(steps) - 1
     for depth, (written, role) in enumerate(steps):
-        name = converter.name(written, role)
-        if role == key_types.ITEM:
+        name = written.decode()
+        if role == key_types.UNQUOTED_NAME:
+            name = converter.unquoted_name(name)
+        elif role == key_types.ITEM:
             folder.has_items = True
         if name not in folder:
             folder[name] = value if depth == last else _Folder()
