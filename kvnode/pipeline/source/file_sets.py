@@ -29,7 +29,7 @@ _EMPTY_VALUE = (
 def read_files(files: Files, options: ReadOptions) -> SourceContents:
     """Errors: SourceError, PipelineError, OSError."""
     listing = list_files(files, options)
-    options = replace(options, shape=listing.shape)
+    options = replace(options, shape=listing.shape, allow_encrypted=files.allow_encrypted)
     allowance = Allowance()
     readable = [found for found in listing.files if not found.refusal]
     collected = collect(parse_files(readable, files, options, allowance), options, allowance)
@@ -51,7 +51,7 @@ def read_files(files: Files, options: ReadOptions) -> SourceContents:
         _require_table(files, collected.parts)
         _require_profiles(files, listing, collected.parts)
 
-    contents = finish(collected, options, allowance, problems, files.allow_encrypted)
+    contents = finish(collected, options, allowance, problems)
     return replace(
         contents,
         paths=[os.path.realpath(path) for path in listing.paths if path != STDIN],

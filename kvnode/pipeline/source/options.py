@@ -115,6 +115,7 @@ class ReadOptions:
     prune: the keys that the source lacks will be deleted.
     checks_files: parse a file even if it is stored as one value.
     schema: the validator of a JSON Schema, or None.
+    allow_encrypted: accept settings whose values are ciphertext.
     single_values: see `Layout`.
     """
 
@@ -127,6 +128,7 @@ class ReadOptions:
     skip_invalid: bool = False
     checks_files: bool = False
     schema: Any = None
+    allow_encrypted: bool = True
     single_values: frozenset[bytes] = frozenset()
 
     @cached_property

@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator, Sequence
 
 import msgspec
 
 from kvnode.client.recipes.key_codec import Codec, Path
-from kvnode.client.recipes.key_types import CONTINUED, NULL, ROOTED, TEXT, key_type
+from kvnode.client.recipes.key_types import CONTINUED, NAME, NULL, ROOTED, TEXT, key_type
 from kvnode.client.recipes.spellings import spelling_of
 
 INDEX = re.compile(rb"\[([0-9]{1,9})\]")
@@ -74,16 +74,17 @@ class Outline(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return None
 
 
-def union(outlines: Iterable[Outline]) -> Outline:
+def union(outlines: Sequence[Outline]) -> Outline:
     """Returns what all outlines state. They must have the same `empty_map`."""
-    whole = Outline()
+    if not outlines:
+        return Outline()
+    whole = Outline(empty_map=outlines[0].empty_map)
     for outline in outlines:
         whole.leaves.update(outline.leaves)
         whole.folders.update(outline.folders)
         whole.removed.update(outline.removed)
         for start, length in outline.lists.items():
             whole.lists[start] = max(length, whole.lists.get(start, 0))
-        whole = msgspec.structs.replace(whole, empty_map=outline.empty_map)
     return whole
 
 
@@ -91,12 +92,16 @@ def is_path(path: Path) -> bool:
     """Returns whether the last name is a path or a URL, such as /api, or is the prefix."""
     if not path.parts:
         return True
+    if path.roles[-1] == NAME:  # the usual name, which has no slash
+        return not path.parts[-1]
     start = len(path.roles.rstrip(CONTINUED)) - 1
     return path.roles[start] == ROOTED or b"" in path.parts[start:]
 
 
-def indexed_lists(names: Iterable[bytes]) -> dict[bytes, int]:
+def indexed_lists(names: Collection[bytes]) -> dict[bytes, int]:
     """Returns {origins: 2} for origins[0] and origins[1]. Indexes with a gap are no list."""
+    if b"[" not in b"".join(names):  # far faster than the pattern
+        return {}
     indexes = defaultdict(set)
     for name in names:
         if index := INDEX.search(name):

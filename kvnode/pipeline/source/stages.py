@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from kvnode.client.recipes.key_codec import TOP
 from kvnode.pipeline.errors import Problem
-from kvnode.pipeline.formats import detection, tree
+from kvnode.pipeline.formats import tree
 from kvnode.pipeline.formats.reading import Allowance, FormatError
 from kvnode.pipeline.formats.tree import Node
 from kvnode.pipeline.source.contents import Record, SourceContents
@@ -105,7 +105,6 @@ def finish(
     options: ReadOptions,
     allowance: Allowance,
     other_problems: Iterable[Problem] = (),
-    allow_encrypted: bool = True,
 ) -> SourceContents:
     """Merges and checks the parts. Errors: SourceError with all problems, PipelineError."""
     files = collected.files
@@ -114,8 +113,6 @@ def finish(
     else:
         combined = _join_parts(collected)
     problems = [*other_problems, *collected.problems, *combined.problems]
-    if not allow_encrypted:
-        problems += _encrypted_settings(combined.records, files)
     check_problems(problems, options.skip_invalid)
 
     notes = WarningLines()
@@ -160,6 +157,8 @@ def _read_part(
             break
         for unfit in encoded.unfit:
             part.problems.append(file.problem(file.error_at(unfit.node, unfit.reason)))
+        for record in _refused_ciphertext(encoded.records, options):
+            part.problems.append(file.fatal(file.error_at(record, ENCRYPTED_VALUE)))
         part.outlines.append(encoded.outline)
         part.lists += encoded.lists
         add(encoded.records)
@@ -189,7 +188,7 @@ def _add_valid(
 def _join_parts(collected: Collected) -> _Combined:
     """Without --override, the parts stand side by side, and must not overlap."""
     parts, files = collected.parts, collected.files
-    outline = union(outline for part in parts for outline in part.outlines)
+    outline = union([outline for part in parts for outline in part.outlines])
     problems = [*collisions.values_at_folders(outline, collected.records, files)]
     trees = [
         document.tree for part in parts for document in part.documents if document.root.is_document
@@ -221,19 +220,16 @@ def _merge_parts(collected: Collected, options: ReadOptions, allowance: Allowanc
     records = sorter.finish()
 
     problems += [fatal_at(files, node, reason) for node, reason in merged.invalid]
+    for record in _refused_ciphertext(encoded.records, options):  # overridden values don't count
+        problems.append(fatal_at(files, record, ENCRYPTED_VALUE))
     problems += [problem_at(files, unfit.node, unfit.reason) for unfit in encoded.unfit]
     problems += [problem_at(files, record, reason) for record, reason in invalid]
     problems += check_order(collected.overridden | merged.overridden | duplicates.overridden, files)
     return _Combined(records, encoded.outline, trees, problems)
 
 
-def _encrypted_settings(records: Spool[Record], files: Sequence[SourceFile]) -> Iterator[Problem]:
-    """Checks the final records, so that comments and overridden values don't count."""
-    settings = {file.number for file in files if file.format in detection.SETTINGS}
-    if settings:
-        for page in records.pages():
-            for record in encrypted([record for record in page if record.file in settings]):
-                yield fatal_at(files, record, ENCRYPTED_VALUE)
+def _refused_ciphertext(settings: list[Record], options: ReadOptions) -> list[Record]:
+    return [] if options.allow_encrypted else encrypted(settings)
 
 
 def _trees(combined: _Combined, parts: list[Part], options: ReadOptions) -> Iterator[Node]:

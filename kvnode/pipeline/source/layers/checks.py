@@ -31,10 +31,12 @@ def check_spellings(merged: Merged, files: Sequence[SourceFile]) -> Iterator[Pro
     `db.port: 1` and `db: {port: 2}` are two keys, so neither overrides the other. But Spring takes
     them for one setting, and both are the variable DB_PORT. One layer may have both.
     """
+    if len(merged.layers) == 1:
+        return
     first_layers: dict[bytes, int] = {}  # by spelling
     stored: dict[bytes, tuple[bytes, Entry]] = {}  # the first that remains, by its variable
     for number, layer in enumerate(merged.layers):
-        for entry in layer.values():
+        for entry in layer:
             if is_path(entry.path):
                 continue
             spelling = INDEX.split(b"/".join(entry.path.parts), maxsplit=1)[0]

@@ -35,7 +35,7 @@ class Merged:
     """The result of `merge`.
 
     top: the settings that remain.
-    layers: the settings of each document.
+    layers: the values of each document.
     invalid: the nodes that can't be merged, each with the reason.
     cleared: the places at which a layer had a null or a list, with the last such file.
     nulls: the paths at which a layer had a null.
@@ -43,7 +43,7 @@ class Merged:
     """
 
     top: Level = field(default_factory=Level)
-    layers: list[Level] = field(default_factory=list)
+    layers: list[list[Entry]] = field(default_factory=list)
     invalid: list[tuple[Node, str]] = field(default_factory=list)
     cleared: dict[Parts, int] = field(default_factory=dict)
     nulls: list[Path] = field(default_factory=list)
@@ -97,7 +97,7 @@ def merge(
             or first_rows[place] < document.root.file
         )
         layer = levels_of(document.tree, layout)
-        merged.layers.append(layer)
+        merged.layers.append([*layer.values()])
         _Patch(merged, has_earlier_data, layout, allowance).apply(merged.top, layer, ())
     return merged
 
@@ -112,7 +112,7 @@ class _Patch:
     allowance: Allowance
 
     def apply(self, old: Level, new: Level, parts: Parts) -> None:
-        """Changes `old`, and leaves `new` as it is."""
+        """Changes `old`, which may take over levels of `new`."""
         # A value and the keys below it stay side by side if they already are, or if they are
         # paths or URLs: /api is not the parent of /api/users.
         is_mixed = bool(old.value and old.below)
@@ -131,6 +131,9 @@ class _Patch:
         if self.has_earlier_data and old.below and below:
             self._drop_indexed_lists(old, new)
         for name, child in below.items():
+            if name not in old.below and not self.has_earlier_data:  # there is nothing to merge
+                old.below[name] = child
+                continue
             self.apply(old.child(name), child, (*parts, name))
             if not old.below[name]:
                 del old.below[name]
@@ -164,10 +167,15 @@ class _Patch:
     def _drop_indexed_lists(self, old: Level, new: Level) -> None:
         """Replaces a list as a whole, also if it is written as origins[0], origins[1] and so on."""
         lists = indexed_lists(new.below)
-        for name in [name for name in old.below if name not in new.below]:
+        for name, level in [*old.below.items()]:
             index = INDEX.search(name)
             list_name = name[: index.start()] if index else name
-            if list_name in lists or (list_name in new.below and new.below[list_name].value):
+            if name in new.below:  # a value is replaced anyway, but a map would be merged
+                is_dropped = list_name in lists and not level.value
+            else:
+                replacement = new.below.get(list_name)
+                is_dropped = list_name in lists or bool(replacement and replacement.value)
+            if is_dropped:
                 self._note_override(old.below.pop(name).first(), new.first())
 
     def _patches_items(self, new: Level) -> bool:
@@ -197,9 +205,8 @@ class _Patch:
         if item.value and not item.below:
             return item.value.node
         (parts, roles), node, _ = item.map or item.first()  # hosts/2/port writes no map
-        return item.as_map(
-            Entry(Path(parts[:part_count], roles[:part_count]), node), self.allowance
-        )
+        path = Path(parts[:part_count], roles[:part_count])
+        return item.as_map(Entry(path, node), self.allowance)
 
     def _note_override(self, earlier: Entry, later: Entry) -> None:
         self.merged.overridden.add((earlier.node.file, later.node.file))

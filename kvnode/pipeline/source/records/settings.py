@@ -66,7 +66,7 @@ def encode_settings(
             if (node.value or node.kind is LIST) and not is_path(path):
                 outline.folders.add(key)
 
-    for name, length in indexed_lists(record.key for record in records).items():
+    for name, length in indexed_lists([record.key for record in records]).items():
         outline.lists[name + b"["] = length
         outline.folders.add(name)
     for path in removed:
