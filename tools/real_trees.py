@@ -78,7 +78,7 @@ def read_folder(folder: Path) -> Leaves:
 
 def round_trips(client: kvnode.Client, folder: Path, exact: bool) -> Iterator[Leaves]:
     prefix = f"/real-trees/{uuid.uuid4().hex}/"
-    others = "*.properties", "*.env", "*.toml", "*.ini", "*.jsonl", "*.ndjson"
+    others = "*", "!*/", *(f"!*{extension}" for extension in EXTENSIONS)
     source = pipeline.Files(folder, exact=exact, documents=[1], ignore=others)
     try:
         pipeline.plan(client, source, prefix=prefix).apply(atomic=False)

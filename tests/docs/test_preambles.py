@@ -27,6 +27,7 @@ NOT_MODULES = {
     "state/outgoing",
     "al",
     "attach",
+    "builder",
     "bulk",
     "flushed",
     "foo",

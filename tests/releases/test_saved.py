@@ -133,7 +133,7 @@ def test_the_export_is_imported(saved: Unpack) -> None:
     keys = saved("export")["keys"]
     del keys[LEASED.decode()]  # an export leaves it out
     with members(Path.cwd(), 1), connect(URL) as client:
-        assert run(["import", "shop.jsonl", "--prefix=", f"--endpoints={URL}"]) == 0
+        assert run(["import", "shop.jsonl", f"--endpoints={URL}"]) == 0
         kvs = client.range("", prefix=True, metadata=True).kvs
     assert {kv.key.decode(): (kv.value.hex(), kv.metadata.hex()) for kv in kvs} == {
         key: (kv["value"], kv["metadata"]) for key, kv in keys.items()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 import shlex
 from dataclasses import dataclass
 from unittest.mock import patch
@@ -11,6 +12,7 @@ import pytest
 
 from kvnode import Client
 from kvnode.cli.main import run
+from kvnode.cli.message_flag import MESSAGE_LOST
 from kvnode.client.messages import as_bytes
 
 on_kvnode = pytest.mark.parametrize("store", ["grpc", "native"], indirect=True)
@@ -45,6 +47,9 @@ class StoreUnderTest:
             actual = run(shlex.split(command))
         out, err = self.capture.readouterr()
         assert actual == status, err + out
+        if command.startswith("import ") and status == 0:  # it may warn only of lost metadata
+            warnings = re.findall("(?m)^Warning: .*", err.replace(MESSAGE_LOST, ""))
+            assert all("this store keeps no types" in warning for warning in warnings), err
         return err + out
 
     def refused(self, command: str, status: int = 1, stdin: str | bytes = "") -> str:
