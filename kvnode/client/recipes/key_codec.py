@@ -44,7 +44,8 @@ from kvnode.client.recipes.key_types import (
 from kvnode.client.recipes.spellings import YAML_WORDS, is_json, is_list, is_literal, spelling_of
 
 LIST_FORMS = "json", "numbered", "padded"
-_GUESSED_STARTS = frozenset(bytes([start]) for start in b"-0123456789tTfFnN~[{")
+_may_be_guessed = re.compile(rb"[-0-9\[{~]|(?i:true|false|null)\Z").match
+"""It rules out most texts, much faster than the full tests."""
 _BRACKETS_SURELY_GUESSED = 40
 _SLASH = ord("/")
 _PLAIN_ROLES = NAME + ITEM + UNQUOTED_NAME
@@ -79,8 +80,7 @@ _new_path = partial(tuple.__new__, Path)  # it takes half as long as Path(...)
 class Value:
     """What a tree has at a path.
 
-    kind: a KIND of key_types, except EXACT. For `encode`, GUESS is text without a type, as in an
-        env file, and UNQUOTED may stand for any scalar without quotes. `decode` returns no GUESS.
+    kind: a KIND of key_types, except GUESS and EXACT.
     runs: the RUNS of a value in JSON.
     """
 
@@ -179,10 +179,17 @@ class Codec:
         """After a copy to another prefix, a name that starts with a slash may mean another key."""
         return key_below(self.prefix, b"/" + b"/".join(path.parts)) == self.key(path)
 
-    def encode(self, path: Path, value: Value) -> tuple[bytes, bytes, bytes]:
-        """Returns the key, its value and its metadata. An exact codec takes only JSON."""
-        kind = EXACT if self.exact else _kind_to_record(value)
-        return self.key(path), value.data, _metadata(kind, path.roles, value.runs)
+    def encode(
+        self, path: Path, kind: str, data: bytes, runs: tuple[int, ...] = ()
+    ) -> tuple[bytes, bytes, bytes]:
+        """Returns the key, the value and the metadata for the fields of a `Value`.
+
+        kind: it may also be GUESS for text without a type, as in an env file. UNQUOTED stands for
+            any scalar without quotes. An exact codec takes only JSON.
+        """
+        parts, roles = path
+        kind = EXACT if self.exact else _kind_to_record(kind, data, runs)
+        return self.prefix + b"/".join(parts), data, _metadata(kind, roles, runs)
 
     def decode(self, entry: Entry) -> tuple[Path, Value]:
         """Reverses `encode`. Errors: ValueError with the reason why no tree has this key."""
@@ -207,7 +214,7 @@ class Codec:
         """A recorded kind holds only if the value fits it. Errors: UnicodeDecodeError."""
         if recorded in (BINARY, TEXT):
             return recorded
-        if recorded == GUESS and data[:1] not in _GUESSED_STARTS:
+        if recorded == GUESS and not _may_be_guessed(data):
             return TEXT
         if recorded in (JSON, EXACT):
             return JSON if is_json(data) else TEXT
@@ -269,16 +276,15 @@ def unescape_name(name: bytes) -> bytes:
     return name.replace(b"~1", b"/").replace(b"~0", b"~")
 
 
-def _kind_to_record(value: Value) -> str:
+def _kind_to_record(kind: str, data: bytes, runs: tuple[int, ...]) -> str:
     """Returns GUESS if a reader would get the value's type right by itself."""
-    kind, data = value.kind, value.data
     if kind == TEXT:
-        if data[:1] not in _GUESSED_STARTS:
+        if not _may_be_guessed(data):
             return GUESS
         text = data.decode()
         return TEXT if is_literal(text) or text in YAML_WORDS or is_list(text) else GUESS
     if kind == JSON:
-        return JSON if value.runs or not _is_guessed_json(data) else GUESS
+        return JSON if runs or not _is_guessed_json(data) else GUESS
     if kind in (GUESS, BINARY):
         return kind
     text = data.decode()

@@ -87,8 +87,10 @@ def is_json(value: bytes) -> bool:
 
 def is_literal(text: str) -> bool:
     """Returns whether a reader takes a value without metadata for JSON, apart from a list."""
+    if text.isdigit() and text.isascii() and text[0] != "0":  # the usual case needs no pattern
+        return len(text) <= _DIGITS_MAX
     if _PLAIN_NUMBER.fullmatch(text):
-        return len(text) <= _DIGITS_MAX or len(text.lstrip("-").replace(".", "")) <= _DIGITS_MAX
+        return len(text.lstrip("-").replace(".", "")) <= _DIGITS_MAX
     return text in ("true", "false", "null", "{}")
 
 

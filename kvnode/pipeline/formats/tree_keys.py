@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from kvnode.base.limits import METADATA_BYTES_MAX
 from kvnode.client.recipes import key_types
-from kvnode.client.recipes.key_codec import Codec, Path, Value
+from kvnode.client.recipes.key_codec import Codec, Path
 from kvnode.client.recipes.key_types import runs_of
 from kvnode.client.recipes.spellings import has_exponent, is_json
 from kvnode.pipeline.formats import tree
@@ -28,7 +28,11 @@ _TOO_MUCH_METADATA = (
     "as written; put values such as no, 0644 and dates in quotes, or use numbered lists"
 )
 _STRINGS_IN_JSON = tree.AMBIGUOUS, tree.UNQUOTED, *tree.TEXTS
+_FOLDERS_DEEP_MAX = 1000  # aliases can nest deeper than any parser allows
 _EMPTY_NAME = Path((b"",), key_types.NAME)
+
+_Value = tuple[str, bytes, tuple[int, ...]]
+"""The fields of the codec's Value. A plain tuple is made several times as fast."""
 
 
 @dataclass(eq=False)
@@ -80,11 +84,12 @@ class Layout:
         if node.kind is LIST:
             yield from zip(self.codec.items(path, len(node.value)), node.value, strict=True)
             return
+        child_path, is_top = self.codec.child, not path.parts
         for text, child in node.value.items():
-            name = text.encode(errors="surrogateescape")  # a file's name may be any bytes
-            own = self.codec.child(path, name, child.has_typed_name)
-            if not path.parts and self.is_folder(own, child, depth_below(depth, child)):
-                own = self.codec.child(path, name, child.has_typed_name, is_folder=True)
+            name = text.encode("utf-8", "surrogateescape")  # a file's name may be any bytes
+            own = child_path(path, name, child.has_typed_name)
+            if is_top and self.is_folder(own, child, depth_below(depth, child)):
+                own = child_path(path, name, child.has_typed_name, is_folder=True)
             yield own, child
 
     def walk(
@@ -94,24 +99,37 @@ class Layout:
 
         A folder comes before its entries. Errors: FormatError.
         """
-        try:
-            yield from self._walk(path, node, allowance, 0 if node.is_document else depth)
-        except RecursionError:
-            raise FormatError(1, tree.TOO_DEEP) from None
+        depth = 0 if node.is_document else depth
+        # Recursive generators would pass each node through all the folders above it.
+        open_folders = [(self._charged_entries(path, node, depth, allowance), depth)]
+        while open_folders:
+            entries, depth = open_folders[-1]
+            scalar_depth = None if depth is None else depth + 1
+            for own, child in entries:
+                if type(child.value) is str:
+                    yield own, child, False, scalar_depth
+                    continue
+                own_depth = depth_below(depth, child)
+                is_folder = self.is_folder(own, child, own_depth)
+                yield own, child, is_folder, own_depth
+                if is_folder:
+                    if len(open_folders) > _FOLDERS_DEEP_MAX:
+                        raise FormatError(1, tree.TOO_DEEP)
+                    inner = self._charged_entries(own, child, own_depth, allowance)
+                    open_folders.append((inner, own_depth))
+                    break
+                if self.empty_map and child.kind is MAP:
+                    allowance.charge(len(self.empty_map), child.line)
+            else:
+                open_folders.pop()
 
-    def _walk(
-        self, path: Path, node: Node, allowance: Allowance, depth: int | None
-    ) -> Iterator[tuple[Path, Node, bool, int | None]]:
+    def _charged_entries(
+        self, path: Path, node: Node, depth: int | None, allowance: Allowance
+    ) -> Iterator[tuple[Path, Node]]:
+        """Each key below a folder repeats the folder's name."""
         folder_bytes = sum(map(len, path.parts)) + len(path.parts)
         allowance.charge(folder_bytes * len(node.value), node.line)
-        for own, child in self.entries(path, node, depth):
-            own_depth = depth_below(depth, child)
-            is_folder = type(child.value) is not str and self.is_folder(own, child, own_depth)
-            yield own, child, is_folder, own_depth
-            if is_folder:
-                yield from self._walk(own, child, allowance, own_depth)
-            elif child.kind is MAP and self.empty_map:
-                allowance.charge(len(self.empty_map), child.line)
+        return self.entries(path, node, depth)
 
     def encode(self, path: Path, node: Node, depth: int | None) -> tuple[bytes, bytes, bytes]:
         """Returns the key, the value and the metadata of a node that is no folder.
@@ -119,7 +137,8 @@ class Layout:
         Errors: UnfitNode.
         """
         try:
-            encoded = self.codec.encode(path, self._value(path, node, depth))
+            kind, data, runs = self._value(path, node, depth)
+            encoded = self.codec.encode(path, kind, data, runs)
         except UnicodeEncodeError:
             raise UnfitNode(node, tree.INVALID_ESCAPE) from None
         except RecursionError:
@@ -128,7 +147,7 @@ class Layout:
             raise UnfitNode(node, _TOO_MUCH_METADATA)
         return encoded
 
-    def _value(self, path: Path, node: Node, depth: int | None) -> Value:
+    def _value(self, path: Path, node: Node, depth: int | None) -> _Value:
         kind = node.kind
         if self.codec.exact:
             if lossy := _find_lossy(node):
@@ -137,20 +156,21 @@ class Layout:
         if path == _EMPTY_NAME:
             raise UnfitNode(node, "the key is empty")
         if kind is STRING:
-            return Value(key_types.TEXT, node.value.encode())
+            return key_types.TEXT, node.value.encode(), ()
         if kind is tree.UNTYPED:
-            return Value(key_types.GUESS, node.value.encode())
+            return key_types.GUESS, node.value.encode(), ()
+        if type(node.value) is str:
+            data = node.value.encode()
+            # As JSON, 1e3 is a number for every reader, also for YAML 1.1.
+            is_float = kind is tree.NUMBER and not data.isdigit()
+            if is_float and has_exponent(node.value) and is_json(data):
+                return key_types.JSON, data, ()
+            return key_types.UNQUOTED, data, ()
         if kind is tree.BINARY:
-            return Value(key_types.BINARY, node.value)
+            return key_types.BINARY, node.value, ()
         if kind is MAP and self.empty_map is not None and not self.is_single_value(path, depth):
-            return Value(key_types.GUESS, self.empty_map.encode())
-        if kind is MAP or kind is LIST:
-            return _as_json(node)
-        data = node.value.encode()
-        # As JSON, 1e3 is a number for every reader, also for YAML 1.1.
-        if kind is tree.NUMBER and has_exponent(node.value) and is_json(data):
-            return Value(key_types.JSON, data)
-        return Value(key_types.UNQUOTED, data)
+            return key_types.GUESS, self.empty_map.encode(), ()
+        return _as_json(node)
 
 
 def depth_below(depth: int | None, child: Node) -> int | None:
@@ -160,8 +180,8 @@ def depth_below(depth: int | None, child: Node) -> int | None:
     return None if depth is None else depth + 1
 
 
-def _as_json(node: Node) -> Value:
-    return Value(key_types.JSON, tree.as_json(node), runs_of(_are_unquoted(node)))
+def _as_json(node: Node) -> _Value:
+    return key_types.JSON, tree.as_json(node), runs_of(_are_unquoted(node))
 
 
 def _are_unquoted(node: Node) -> Iterator[bool]:

@@ -52,7 +52,7 @@ def test_a_text_comes_back_at_its_path(
     for name in names:
         path = codec.child(path, name)
     value = Value(key_types.JSON, b'"%s"' % text) if exact else Value(key_types.TEXT, text)
-    stored = entry(*codec.encode(path, value))
+    stored = entry(*codec.encode(path, value.kind, value.data))
     assert FORMAT_OF_0_9.fullmatch(stored.metadata)
     reader = Codec(prefix)
     read_path, read_value = reader.decode(stored)
@@ -75,5 +75,5 @@ def test_a_first_slash_comes_back_only_where_it_gives_the_same_key(
 ) -> None:
     writer, reader = Codec(b"/p/"), Codec(prefix)
     path = writer.child(writer.child(TOP, b"/api"), b"v1")
-    *_, metadata = writer.encode(path, Value(key_types.TEXT, b"x"))
+    *_, metadata = writer.encode(path, key_types.TEXT, b"x")
     assert reader.names(reader.path_of(key, metadata)) == names

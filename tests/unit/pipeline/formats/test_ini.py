@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import configparser
+from pathlib import Path
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvnode.pipeline import Files, SourceError, validate
 from kvnode.pipeline.formats import ini_files, tree
 from kvnode.pipeline.formats.reading import Allowance, FormatError
+from tests.support.files.pipeline_sources import write_files
 
 
 def read(text: str, **options: bool) -> dict:
@@ -145,6 +148,15 @@ markers =
 def test_a_comment_after_a_value(written: str, value: str) -> None:
     assert "add --inline-comments, or else put the value in quotes" in refusal(f"a ={written}")
     assert read(f"a ={written}", inline_comments=True) == {"a": value}
+
+
+def test_the_option_for_comments_reaches_the_reader(tmp_path: Path) -> None:
+    write_files(tmp_path, {"a.ini": "[db]\nHOST = db ; a note"})
+    with pytest.raises(SourceError, match=r"Files\(inline_comments=True\)"):
+        validate(tmp_path)
+    assert validate(Files(tmp_path, inline_comments=True)).keys == 1
+    write_files(tmp_path, {".kvnode.yml": "inline-comments: true"})
+    assert validate(tmp_path).keys == 1
 
 
 def test_quotes_keep_what_looks_like_a_comment() -> None:
