@@ -89,7 +89,8 @@ def _with_stored_layout(options: ReadOptions, entries: Iterable[Entry]) -> ReadO
     codec, shape = options.layout.codec, options.shape
     exact_count = other_count = 0
     item_names: set[bytes] = set()
-    single_maps, single_lists = set(), set()
+    single_maps: set[bytes] = set()
+    single_lists: set[bytes] = set()
     for stored in entries:
         if key_type(stored.metadata).kind == EXACT:
             exact_count += 1
