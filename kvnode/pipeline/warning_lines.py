@@ -1,6 +1,6 @@
-"""Condenses warnings to one line for each kind.
+"""Condenses warnings and notes to one line for each kind.
 
-A real folder of configuration can cause the same warning hundreds of times. Printed one by one,
+A dump or a prefix with leased keys can cause the same one hundreds of times. Printed one by one,
 they would hide the others.
 """
 
@@ -16,21 +16,21 @@ class WarningLines:
 
     def __init__(self, places_max: int = 1) -> None:
         self._places_max = places_max
-        self._examples: dict[str, tuple[list[str], str]] = {}
+        self._examples: dict[str, list[str]] = {}
         self._counts: Counter[str] = Counter()
 
-    def add(self, where: str, text: str, kind: str = "") -> None:
-        """Counts a warning about a location or a key. Texts that vary need a common `kind`."""
-        places, _ = self._examples.setdefault(kind or text, ([], text))
+    def add(self, where: str, text: str) -> None:
+        """Counts a warning about a location or a key."""
+        places = self._examples.setdefault(text, [])
         if len(places) < self._places_max:
             places.append(where)
-        self._counts[kind or text] += 1
+        self._counts[text] += 1
 
     def lines(self) -> list[str]:
         """Returns lines such as "a.yml:2 and 53 more: TEXT"."""
         lines = []
-        for kind, (places, text) in self._examples.items():
-            more = self._counts[kind] - len(places)
+        for text, places in self._examples.items():
+            more = self._counts[text] - len(places)
             rest = f" and {more:,} more" if more else ""
             lines.append(f"{', '.join(places)}{rest}: {one_line(text)}")
         return lines
