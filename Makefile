@@ -47,7 +47,8 @@ test-full: setup ## run all but the slow tests: before a commit
 data-rewrite: setup ## regenerate the reference pages and the expected outputs
 	@KVNODE_REWRITE=1 $(PY) -m pytest -q tests/unit/raft tests/unit/state tests/docs/test_pages.py \
 		tests/unit/base/test_codes.py tests/docs/test_protocol_page.py tests/unit/backup/test_scripts.py \
-		tests/docs/test_command_pages.py tests/docs/test_api_pages.py tests/unit/base/test_trees.py
+		tests/docs/test_command_pages.py tests/docs/test_api_pages.py tests/unit/base/test_trees.py \
+		tests/integration/pipeline/test_scripts.py
 
 ## Longer tests (docs/internals/testing.md)
 

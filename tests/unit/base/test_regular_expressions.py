@@ -21,7 +21,6 @@ import kvnode
 
 PACKAGE = Path(kvnode.__file__).parent
 REPEATS_MAX = 10_000
-UNCHECKED = ("pipeline/", "sidecar/", "client/recipes/key_types.py")
 FUNCTIONS = r"re\.(compile|match|fullmatch|search|findall|finditer|split|sub|subn)"
 # Cython can't be parsed as Python, so there the pattern must be a literal.
 CYTHON_CALL = re.compile(rf"""\b{FUNCTIONS}\(\s*(?P<literal>[rb]*(["'])(\\.|.)*?\3)""")
@@ -85,7 +84,6 @@ def test_no_pattern_keeps_a_frame_for_each_repetition() -> None:
     ]
     assert len(patterns) > 100
     faulty = [place for place, parsed in patterns if repeats_a_group(parsed)]
-    faulty = [place for place in faulty if not place.startswith(UNCHECKED)]
     assert not faulty, "make these repeats possessive, or bound them:\n" + "\n".join(faulty)
 
 
