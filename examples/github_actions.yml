@@ -1,4 +1,5 @@
-# Publishes a repository's config/ directory to /shop/. Save it as .github/workflows/config.yml.
+# Publishes the environment `production` of config/.kvnode.yml, for which environments/ is an
+# example. Save this file as .github/workflows/config.yml.
 #
 #   a pull request    validates the files, saves a plan, and shows it in a comment
 #   its merge         publishes that plan, or fails if the store has changed since
@@ -6,7 +7,7 @@
 #
 # Set these up first:
 #
-#   users             ci-read may read /shop/, and ci-write may also write it
+#   users             ci-read may read /production/, and ci-write may also write it
 #   variables         KVNODE_ENDPOINTS, which the runner must reach; KVNODE_CA, the CA's certificate;
 #                     KVNODE_WHEEL, the URL of the file from `make wheel`, built with Python 3.15
 #   a secret          READ_PASSWORD
@@ -17,11 +18,12 @@
 # public repository, that is everyone with an account. It holds the new values of the keys that it
 # adds or changes, including any that you decrypt here. On etcd, it also holds hashes of the stored
 # values. Those give away a weak password, and so does the digest in the log of "publish". The
-# comment has keys, authors, and the values that SHOWN names. Whoever can push a branch can read
-# /shop/ itself, with READ_PASSWORD. A pull request from a fork gets no secrets, so its check fails.
+# comment has keys, authors, their messages, and the values that SHOWN names. Whoever can push a
+# branch can read /production/ itself, with READ_PASSWORD. A pull request from a fork gets no
+# secrets, so its check fails.
 #
-# The check also fails if a pull request would delete many keys. To confirm that you mean it, put a
-# line such as "Max-Deletes: 12" into its description.
+# The check also fails if a pull request would delete more than MAX_DELETES keys. To confirm that
+# you mean it, put a line such as "Max-Deletes: 12" into its description.
 #
 # If "publish" refuses the plan, open a new pull request. An empty commit is enough.
 name: Configuration
@@ -47,6 +49,9 @@ env:
   CA: ${{ vars.KVNODE_CA }}
   WHEEL: ${{ vars.KVNODE_WHEEL }}
   GH_REPO: ${{ github.repository }}
+  # A pull request can edit .kvnode.yml, but not get past these flags.
+  TARGET: --env-dir config --env production --prefix /production/ --exclude optional:manual/
+  MAX_DELETES: 10
   # The keys whose values are not secret. All others are masked, also new ones.
   SHOWN: web/port,web/languages
 
@@ -78,7 +83,7 @@ jobs:
           echo "$CA" > "$RUNNER_TEMP/ca.pem"
           echo "KVNODE_CACERT=$RUNNER_TEMP/ca.pem" >> "$GITHUB_ENV"
       - name: Validate
-        run: kvnode validate config/
+        run: kvnode validate --env-dir config --all-envs
       - name: Plan
         env:
           KVNODE_USER: ci-read
@@ -86,8 +91,8 @@ jobs:
           DESCRIPTION: ${{ github.event.pull_request.body }}
         run: |        # status 1 means that there are changes
           limit=$(sed -nE 's/^\s*Max-Deletes:\s*([0-9]+)\s*$/\1/Ip' <<< "$DESCRIPTION" | tail -n 1)
-          kvnode diff config/ --prefix /shop/ --prune ${limit:+--max-deletes "$limit"} \
-            --save "$RUNNER_TEMP/shop.plan" --show-values-of "$SHOWN" -w markdown \
+          kvnode diff $TARGET --max-deletes "${limit:-$MAX_DELETES}" \
+            --save "$RUNNER_TEMP/production.plan" --show-values-of "$SHOWN" -w markdown \
             | tee "$RUNNER_TEMP/comment.md" > "$GITHUB_STEP_SUMMARY" || test $? = 1 || {
             echo 'To pass --max-deletes N, put the line "Max-Deletes: N" into the description.'
             exit 1
@@ -96,14 +101,14 @@ jobs:
             printf '\n**The description allows %s deletions.**\n' "$limit" >> "$RUNNER_TEMP/comment.md"
           fi
           # A comment's size is limited, so the job's log gets the whole plan.
-          kvnode import --plan "$RUNNER_TEMP/shop.plan" --dry-run --show-values-of "$SHOWN"
+          kvnode import --plan "$RUNNER_TEMP/production.plan" --dry-run --show-values-of "$SHOWN"
       # The name ties the plan to these files. A merge with other files finds no plan.
       - name: Name the plan
         run: echo "PLAN=plan-$(git rev-parse HEAD:config)" >> "$GITHUB_ENV"
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ env.PLAN }}
-          path: ${{ runner.temp }}/shop.plan
+          path: ${{ runner.temp }}/production.plan
           if-no-files-found: error
           overwrite: true
           retention-days: 14
@@ -142,12 +147,12 @@ jobs:
           KVNODE_PASSWORD: ${{ secrets.WRITE_PASSWORD }}
           MESSAGE: ${{ github.event.head_commit.message }}
         # Any branch can upload an artifact. So the plan must make the same changes as the merged
-        # files would, with the flags of the step "Plan". `sed` drops the revision, which may differ.
-        # That step has already checked the number of deletions.
+        # files would, with the flags of the step "Plan". `sed` drops the revision and the options,
+        # which may differ. That step has already checked the number of deletions.
         run: |
-          plan=$RUNNER_TEMP/shop.plan
+          plan=$RUNNER_TEMP/production.plan
           kvnode import --plan "$plan" --dry-run --show-values -w json | sed 1d > "$plan.planned"
-          kvnode diff config/ --prefix /shop/ --prune --max-deletes 100% --show-values -w json \
+          kvnode diff $TARGET --max-deletes 100% --show-values -w json \
             | sed 1d > "$plan.merged" || test $? = 1
           if ! cmp -s "$plan.planned" "$plan.merged"; then
             echo "The plan does not match the merged files."
@@ -168,5 +173,5 @@ jobs:
           KVNODE_USER: ci-read
           KVNODE_PASSWORD: ${{ secrets.READ_PASSWORD }}
         run: |
-          kvnode diff config/ --prefix /shop/ --prune --show-values-of "$SHOWN" -w markdown \
+          kvnode diff $TARGET --max-deletes "$MAX_DELETES" --show-values-of "$SHOWN" -w markdown \
             | tee "$GITHUB_STEP_SUMMARY"

@@ -28,7 +28,14 @@ for _package in ("msgspec", "yaml", "dotenv", "javaproperties", "tomli"):
     need("import", _package, "a configuration pipeline")
 
 # ruff: noqa: E402
-from kvnode.pipeline.changes import Change, PartialWriteError, Result, Summary, UnknownOutcomeError
+from kvnode.pipeline.changes import (
+    Change,
+    Overwritten,
+    PartialWriteError,
+    Result,
+    Summary,
+    UnknownOutcomeError,
+)
 from kvnode.pipeline.errors import ConflictError, OptionError, PipelineError, Problem, SourceError
 from kvnode.pipeline.planning.plans import (
     Plan,
@@ -48,16 +55,19 @@ from kvnode.pipeline.reports.history import (
     history,
     history_values,
 )
+from kvnode.pipeline.source.environments import Environment, environment_names
 from kvnode.pipeline.source.kinds import Store, Validated, validate
 from kvnode.pipeline.source.options import Files
 
 __all__ = [
     "Change",
     "ConflictError",
+    "Environment",
     "Exported",
     "Files",
     "History",
     "OptionError",
+    "Overwritten",
     "PartialWriteError",
     "PipelineError",
     "Plan",
@@ -73,6 +83,7 @@ __all__ = [
     "Validated",
     "blame",
     "compare_revisions",
+    "environment_names",
     "export",
     "history",
     "history_values",

@@ -12,7 +12,7 @@ from typing import Literal
 import msgspec
 
 from kvnode.base.errors import KvnodeError, UncertainError
-from kvnode.client.results import KeyValue
+from kvnode.client.results import KeyValue, Stamp
 from kvnode.pipeline.argument_names import with_argument_names
 from kvnode.pipeline.keys import printable
 
@@ -46,6 +46,20 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     def __repr__(self) -> str:
         return f"<Change: {printable(self.key)} {self.action}>"  # values stay out of logs
+
+
+@dataclass(frozen=True)
+class Overwritten:
+    """An earlier revision, some of whose values a plan replaces or deletes."""
+
+    revision: int
+    """The revision's number."""
+    stamp: Stamp
+    """Its time, author and message."""
+    first_key: bytes
+    """The first of the keys that lose its values."""
+    keys: int
+    """The number of those keys."""
 
 
 @dataclass(kw_only=True)
@@ -91,6 +105,9 @@ class Result(Summary):
     """A short hash that identifies the store and these revisions, for `plan_revert`."""
     message_lost: bool = False
     """Whether changes were written without their message, because the server can't store one."""
+    overwritten: list[Overwritten] = field(default_factory=list, repr=False)
+    """As `Plan.overwritten`, with any change that was made after the planning. After a failure, it
+    also has the revisions that the unwritten changes would have overwritten."""
 
 
 def count_changes(summary: Summary, changes: list[Change]) -> None:

@@ -14,6 +14,7 @@ from typing import Final
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
+from kvnode.base.limits import PAGE_KEYS_MAX
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.reads.pages import Pager
@@ -77,6 +78,7 @@ class StoreReader[Store: Client | Excerpt]:
         keys_only: bool = False,
         serializable: bool = False,
         stamps: bool = False,
+        page_keys_max: int = PAGE_KEYS_MAX,
     ) -> None:
         if not isinstance(client, Client | Excerpt):
             raise TypeError(f"expected a client from kvnode.connect, not {type(client).__name__}")
@@ -89,7 +91,7 @@ class StoreReader[Store: Client | Excerpt]:
         self._keys_only = keys_only
         self._serializable = serializable
         self._stamps = stamps
-        self._pager = Pager(self._read)
+        self._pager = Pager(self._read, page_keys_max)
 
     def forget_revision(self) -> None:
         """Makes the next read see the newest revision."""

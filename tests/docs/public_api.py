@@ -24,13 +24,23 @@ from kvnode.client.blocking import _InnerAttribute
 from kvnode.client.results import CountResult
 from kvnode.loadgen import api
 
-CONSTRUCTED = {"AsyncClient", "Client", "Credentials", "Files", "RangeGuard", "Store", "Target"}
+CONSTRUCTED = {
+    "AsyncClient",
+    "Client",
+    "Credentials",
+    "Environment",
+    "Files",
+    "RangeGuard",
+    "Store",
+    "Target",
+}
 """The classes whose constructors are public. Programs get the other objects from calls."""
 INTERNAL = {
     "AppliedError": "maybe_of_text",
     "AsyncWatch": "created_at id",
     "ConflictError": "details",
     "Credentials": "checked context curve_keys encrypts imply_tls require_effect unused",
+    "Environment": "arguments check_prefix files in_force max_deletes root shape",
     "Files": "paths shape",
     "LoadTest": "assessment",
     "RequestError": "of_grpc",

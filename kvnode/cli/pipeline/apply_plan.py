@@ -32,7 +32,7 @@ def apply_plan(args: Args, plan: Plan, client: Client, display: Display) -> None
 
     safeguards = safeguard_options(args)
     if args.dry_run:
-        display.diff(plan, shown_changes(args, plan, client))
+        display.diff(plan, shown_changes(args, plan, client), args.max_deletes)
         plan.check(**safeguards)
         return
     if args.show_values or args.show_values_of:

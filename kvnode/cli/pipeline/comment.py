@@ -15,8 +15,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import groupby
+from typing import Any
 
-from kvnode.cli.pipeline.plan_text import SIGNS, last_change_text, note_lines, plan_text
+from kvnode.cli.pipeline.plan_text import (
+    SIGNS,
+    last_change_text,
+    note_lines,
+    option_lines,
+    overwritten_lines,
+    plan_text,
+)
 from kvnode.cli.pipeline.value_diff import (
     GAP,
     Line,
@@ -31,6 +39,7 @@ from kvnode.pipeline.keys import printable
 
 _COMMENT_BYTES = 60_000  # GitHub refuses a comment of more than 65,536 characters
 _WARNINGS_MAX = 10
+_OVERWRITTEN_MAX = 30
 _NAME_CHARACTERS_MAX = 600  # of a key or a warning
 # Beyond these two, a value's unchanged text is left out.
 _LONG_LINE_CHARACTERS = 300
@@ -40,18 +49,19 @@ _LINE_CHARACTERS_MAX = 2_000
 _VALUE_BYTES_MAX = 5_000  # for the old value, and again for the new one
 
 
-def comment_lines(plan: Plan, shown: ShownKeys) -> Iterator[str]:
+def comment_lines(plan: Plan, shown: ShownKeys, options: dict[str, Any]) -> Iterator[str]:
     """Yields the comment's text, in pieces of whole lines without the last newline."""
     yield f"**{plan_text(plan)}**"
     truncator = _Truncator()
     skipped = (f"skipped {problem}" for problem in plan.skipped[:_WARNINGS_MAX])
     warnings = [*plan.warnings[-_WARNINGS_MAX:], *skipped][:_WARNINGS_MAX]
-    remarks = [truncator.name(line) for line in note_lines(plan, _WARNINGS_MAX)]
+    overwritten = overwritten_lines(plan.overwritten(), _OVERWRITTEN_MAX)
+    remarks = [truncator.name(line) for line in (*overwritten, *note_lines(plan, _WARNINGS_MAX))]
     remarks += [f"! Warning: {truncator.name(text)}" for text in warnings]
     if more := len(plan.warnings) + len(plan.skipped) - len(warnings):
         remarks.append(f"! ... and {more:,} more warnings")
-    size = len("\n".join(remarks).encode())
-    lines = []
+    lines = [truncator.name(line) for line in option_lines(options)]
+    size = len("\n".join([*lines, *remarks]).encode())
     unlisted = plan.summary.total
     for entry in _entries(plan, shown, truncator):
         size += len(entry.encode()) + 1

@@ -22,7 +22,10 @@ from kvnode.cli.pipeline.plan_text import (
     SIGNS,
     last_change_text,
     note_lines,
+    option_lines,
+    options_in_force,
     other_keys_text,
+    overwritten_lines,
     plan_text,
 )
 from kvnode.cli.pipeline.value_diff import ShownKeys, value_lines
@@ -31,6 +34,7 @@ from kvnode.pipeline import (
     Change,
     Exported,
     History,
+    Overwritten,
     Plan,
     Result,
     Revision,
@@ -77,19 +81,22 @@ class Display(ProgressBar):
             report("Note: `kvnode import --rejects FILE` lists all skipped records in that file")
         _report_leased(plan.leased)
 
-    def diff(self, plan: Plan, shown: ShownKeys) -> None:
-        """Prints all changes of a plan."""
+    def diff(self, plan: Plan, shown: ShownKeys, max_deletes: str | None) -> None:
+        """Prints all changes of a plan. `max_deletes` is the value of that flag."""
+        options = options_in_force(plan, max_deletes)
         if self._as_json:
-            _write_json_diff(plan, shown)
+            _write_json_diff(plan, shown, options)
         elif self._as_markdown:
-            write_line("\n".join(comment_lines(plan, shown)))
+            write_line("\n".join(comment_lines(plan, shown, options)))
         else:
+            for line in option_lines(options):
+                write_line(line)
             for change, stamp in plan.stamped_changes():
                 self._write_signed(
                     SIGNS[change.action], printable(change.key) + last_change_text(stamp)
                 )
                 self._write_values(change, shown, indent="    ")
-            for line in note_lines(plan):
+            for line in chain(overwritten_lines(plan.overwritten()), note_lines(plan)):
                 write_line(line)
             write_line(plan_text(plan))
 
@@ -116,7 +123,7 @@ class Display(ProgressBar):
                 "revisions": result.revisions,
                 **_counts(result),
                 "unchanged": result.unchanged,
-                **_plan_fields(plan),
+                **_plan_fields(plan, result.overwritten),
                 "unknown": result.unknown,
                 "undo": undo_command,
                 "first_keys": _first_keys(result),
@@ -126,7 +133,8 @@ class Display(ProgressBar):
         if result.unknown and not result.total:
             return  # "0 added" could be false
         self._write_keys(result, len(result.first_keys))
-        for line in note_lines(plan, FIRST_KEYS_MAX):
+        overwritten = overwritten_lines(result.overwritten, FIRST_KEYS_MAX)
+        for line in chain(overwritten, note_lines(plan, FIRST_KEYS_MAX)):
             write_line(line)
         write_line(
             f"{_counts_text(result, plan.kept)}, {result.unchanged:,} unchanged; "
@@ -306,15 +314,22 @@ def _size_fields(name: str, size: Size) -> dict[str, object]:
     }
 
 
-def _write_json_diff(plan: Plan, shown: ShownKeys) -> None:
+def _write_json_diff(plan: Plan, shown: ShownKeys, options: dict[str, Any]) -> None:
     def row(change: Change, stamp: Stamp | None) -> dict[str, object]:
         fields: dict[str, object] = {"action": change.action, **_field("key", change.key)}
         if stamp:
             fields["last_change"] = {"revision": change.mod_revision, **stamp_text.as_json(stamp)}
         return fields | _value_fields(change, shown)
 
-    head = {"revision": plan.revision, **_counts(plan.summary), "unchanged": plan.unchanged}
-    _write_json_rows(head | _plan_fields(plan), "changes", starmap(row, plan.stamped_changes()))
+    head: dict[str, Any] = {
+        "revision": plan.revision,
+        **_counts(plan.summary),
+        "unchanged": plan.unchanged,
+    }
+    head |= _plan_fields(plan, plan.overwritten())
+    if options:
+        head["options"] = options
+    _write_json_rows(head, "changes", starmap(row, plan.stamped_changes()))
 
 
 def _write_json_history(
@@ -388,11 +403,25 @@ def _counts(summary: Summary) -> dict[str, int]:
     return {"added": summary.added, "changed": summary.changed, "deleted": summary.deleted}
 
 
-def _plan_fields(plan: Plan) -> dict[str, object]:
+def _plan_fields(plan: Plan, overwritten: list[Overwritten]) -> dict[str, object]:
     """Returns those that are not empty."""
     excluded = [_field("key", key) for key in plan.excluded]
-    fields = {"kept": plan.kept, "excluded": excluded, "notes": plan.notes}
+    fields = {
+        "kept": plan.kept,
+        "excluded": excluded,
+        "notes": plan.notes,
+        "overwritten": [*map(_overwritten_fields, overwritten)],
+    }
     return {name: value for name, value in fields.items() if value}
+
+
+def _overwritten_fields(overwritten: Overwritten) -> dict[str, object]:
+    return {
+        "revision": overwritten.revision,
+        **stamp_text.as_json(overwritten.stamp),
+        **_field("first_key", overwritten.first_key),
+        "keys": overwritten.keys,
+    }
 
 
 def _counts_text(summary: Summary, kept: int | None = 0) -> str:

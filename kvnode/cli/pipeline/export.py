@@ -10,12 +10,16 @@ from kvnode.cli.flags import Args, Flag, switch, when
 from kvnode.cli.global_flags import client_command
 from kvnode.cli.output.responses import FORMATS
 from kvnode.cli.output.stdio import report
+from kvnode.cli.pipeline.environment_flags import (
+    TARGET_ENVIRONMENT_FLAGS,
+    maybe_environment,
+    prefix_and_exclusions,
+)
 from kvnode.cli.pipeline.flags import (
     EXACT,
     LISTS,
     TARGET_FLAGS,
     WHEN_HELP,
-    exclude_patterns,
     folder,
 )
 from kvnode.cli.pipeline.resources import open_cluster_or_archive
@@ -23,6 +27,7 @@ from kvnode.cli.pipeline.resources import open_cluster_or_archive
 
 @client_command(
     "[FOLDER/]",
+    *TARGET_ENVIRONMENT_FLAGS,
     *TARGET_FLAGS,
     Flag(
         "format",
@@ -59,6 +64,9 @@ def export(args: Args) -> None:
     from kvnode import pipeline
 
     prefix = folder(args, "write it as /shop/; to write a file, use --output PATH")
+    environment = maybe_environment(args, exact=args.exact or None, lists=args.lists)
+    target = prefix_and_exclusions(args, prefix, environment)
+    layout = args if environment is None else environment.shape
     if args.write_out and args.write_out not in FORMATS:
         raise Fault(
             "-w formats only the summary", EXIT_ARGS, "choose with --format, as in --format yaml"
@@ -68,12 +76,11 @@ def export(args: Args) -> None:
         exported = pipeline.export(
             store,
             sys.stdout.buffer if args.output == "-" else args.output,
-            prefix=prefix,
+            **target,
             format=args.format,
             revision=args.at,
-            exclude=exclude_patterns(args),
-            lists=args.lists or "json",
-            exact=args.exact,
+            lists=layout.lists or "json",
+            exact=bool(layout.exact),
             allow=args.allow.split(","),
             keep_names=args.keep_names,
             progress=display.progress,

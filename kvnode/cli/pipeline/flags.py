@@ -197,7 +197,7 @@ FILE_FLAGS = (
         "Publish encrypted files, encrypted values and Git LFS pointers as they are",
     ),
     switch("allow-links", "Follow links that lead out of the source"),
-    switch("override", "Merge later files over earlier ones; null removes a key"),
+    switch("override", "Merge later files over earlier ones; null removes a key", default=None),
     Flag("schema", "A JSON Schema that the whole source must match", default=None, metavar="FILE"),
     size(
         "max-record-bytes",
@@ -208,7 +208,11 @@ FILE_FLAGS = (
     ),
 )
 SOURCE_FLAGS = (
-    switch("prune", "Delete the keys that the source lacks, unless they are leased or excluded"),
+    switch(
+        "prune",
+        "Delete the keys that the source lacks, unless they are leased or excluded",
+        default=None,
+    ),
     switch("skip-existing", "Keep the value of each key that exists"),
     *FILE_FLAGS,
     choice("on-error", "What to do with an invalid record: fail or skip  [fail]", ("fail", "skip")),

@@ -8,15 +8,21 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from io import BufferedReader
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
+from kvnode.base.errors import command_line_text
 from kvnode.base.text.times import When
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS, open_source
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_IO, Fault
-from kvnode.cli.flags import Args, Flag, command, positional, refuse_both, when
+from kvnode.cli.flags import Args, Flag, command, positional, refuse_both, switch, when
 from kvnode.cli.global_flags import GLOBAL, client_command, connect
 from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.pipeline.apply_plan import apply_plan, safeguard_options
+from kvnode.cli.pipeline.environment_flags import (
+    SOURCE_ENVIRONMENT_FLAGS,
+    environment_directory,
+    maybe_environment,
+)
 from kvnode.cli.pipeline.flags import (
     ALLOW_EMPTY_PARTS,
     EXCLUDE,
@@ -38,16 +44,26 @@ from kvnode.cli.pipeline.resources import CALL_SECONDS, open_cluster
 if TYPE_CHECKING:
     from kvnode.cli.pipeline.display import Display
     from kvnode.client.client import Client
-    from kvnode.pipeline import Files, Plan
+    from kvnode.pipeline import Environment, Files, Plan
     from kvnode.pipeline.recorded_past import RecordedPast
 
+_NAME_THE_DIRECTORY = "an environment has its own layers; --env-dir DIR says where .kvnode.yml is"
 _OBJECTS_PER_COLLECTION = 1_000_000
 """A source is a large tree without cycles, which Python's default of 700 would search often."""
 
 
-@command("[PATH|-]...", TARGET_PREFIX, *FILE_FLAGS)
+@command(
+    "[PATH|-]...",
+    *SOURCE_ENVIRONMENT_FLAGS,
+    switch("all-envs", "Check each environment of .kvnode.yml"),
+    TARGET_PREFIX,
+    *FILE_FLAGS,
+)
 def validate(args: Args) -> None:
     """Checks files as `kvnode import` would, without a server.
+
+    # Check each environment that .kvnode.yml names
+    kvnode validate --all-envs
 
     # Check that a folder can be imported
     kvnode validate config/
@@ -60,6 +76,34 @@ def validate(args: Args) -> None:
     Exit status: 0 valid; 1 the schema is not usable; 3 invalid; 6 a file can't be read;
     128 wrong flags or arguments, or an option selects nothing.
     """
+    if args.all_envs:
+        _validate_environments(args)
+    else:
+        _validate(args)
+
+
+def _validate_environments(args: Args) -> None:
+    """Checks all of them, so that one run shows every problem."""
+    from kvnode.pipeline import PipelineError, environment_names
+
+    if args.env is not None or args.positional:
+        raise Fault("--all-envs takes neither --env nor files", EXIT_ARGS, _NAME_THE_DIRECTORY)
+    with _source_faults(args):
+        names = environment_names(environment_directory(args), allow_links=args.allow_links)
+    failures: dict[str, Fault | PipelineError | OSError] = {}
+    for name in names:
+        try:
+            _validate(Args(**vars(args) | {"env": name}), label=f"{name}: ")
+        except (Fault, PipelineError, OSError) as error:
+            failures[name] = error
+            report(f"{name}: {command_line_text(error)}")
+    if failures:
+        first = next(iter(failures.values()))
+        status = first.status if isinstance(first, Fault) else EXIT_INPUT
+        raise Fault(f"these environments are not valid: {', '.join(failures)}", status)
+
+
+def _validate(args: Args, label: str = "") -> None:
     from kvnode import pipeline
 
     with _source_faults(args), _rare_garbage_collection():
@@ -71,13 +115,14 @@ def validate(args: Args) -> None:
             max_record_bytes=args.max_record_bytes,
         )
     noun = "key" if validated.keys == 1 else "keys"
-    write_line(f"valid; {validated.keys:,} {noun}")
+    write_line(f"{label}valid; {validated.keys:,} {noun}")
     for note in validated.notes:
-        write_line(note)
+        write_line(label + note)
 
 
 @client_command(
     "[PATH|-]...",
+    *SOURCE_ENVIRONMENT_FLAGS,
     *TARGET_FLAGS,
     *SOURCE_FLAGS,
     ALLOW_EMPTY_PARTS,
@@ -94,6 +139,9 @@ def validate(args: Args) -> None:
 )
 def diff(args: Args) -> int:
     """Lists the keys that `kvnode import` would add (+), change (~) and delete (-).
+
+    # Compare an environment of .kvnode.yml with the store
+    kvnode diff --env production
 
     # Compare a folder with the store
     kvnode diff config/ --prefix /shop/ --prune --show-values
@@ -118,7 +166,8 @@ def diff(args: Args) -> int:
     with open_cluster(args, allows_markdown=True) as (client, display):
         archive = open_source(args, display.progress)
         is_past = archive or args.at
-        if is_past and not args.positional and not _given_source_flags(args):
+        has_source = args.positional or _given_flags(args, SOURCE_ENVIRONMENT_FLAGS)
+        if is_past and not has_source and not _given_source_flags(args):
             plan = plan_since(
                 client,
                 prefix=args.prefix,
@@ -130,7 +179,7 @@ def diff(args: Args) -> int:
             display.remarks(plan)
         else:
             plan = _plan_import(args, archive or client, display, args.at)
-        display.diff(plan, shown_changes(args, plan, archive or client))
+        display.diff(plan, shown_changes(args, plan, archive or client), args.max_deletes)
         if plan.skipped:
             raise Fault("the diff is incomplete, because invalid records were skipped")
         try:
@@ -145,6 +194,7 @@ def diff(args: Args) -> int:
 
 @client_command(
     "[PATH|-]...",
+    *SOURCE_ENVIRONMENT_FLAGS,
     *TARGET_FLAGS,
     *SOURCE_FLAGS,
     ALLOW_EMPTY_PARTS,
@@ -157,14 +207,17 @@ def diff(args: Args) -> int:
 def import_command(args: Args) -> int:
     """Publishes files, folders, standard input (-) or another store under a prefix.
 
-    # See what would change
-    kvnode import config/ --prefix /shop/ --dry-run
+    # Publish an environment, whose layers and prefix are in .kvnode.yml
+    kvnode import --env production -m "Raise the pool size"
 
-    # Make /shop/ equal to the folder, and delete its other keys
-    kvnode import config/ --prefix /shop/ --prune -m "Raise the pool size"
+    # See what would make /shop/ equal to a folder
+    kvnode import config/ --prefix /shop/ --prune --dry-run
 
-    # Store each row of a table as JSON, under a key made of its fields
-    kvnode import prices.csv --prefix /prices/ --key-template '{region}/{sku}'
+    # Merge layers, of which the later one wins
+    kvnode import base/ envs/production/ --override --prefix /production/
+
+    # Store a sheet, with one key for each row
+    kvnode import flags.csv --prefix /flags/ --key-template '{flag}' --value-field enabled
 
     # Publish a plan from `kvnode diff --save`
     kvnode import --plan shop.plan
@@ -173,6 +226,9 @@ def import_command(args: Args) -> int:
     kvnode import --source-endpoints http://staging:2379 --prefix /shop/
 
     If config/db.yml has the line `pool: 20`, the key /shop/db/pool gets the value 20.
+
+    An environment in .kvnode.yml ties its layers to their prefix. That file can also give a key
+    template to some files only, so that a sheet and settings are published together.
 
     Each visible file of a folder is read or refused, unless you ignore it. An option that selects
     nothing is an error.
@@ -201,10 +257,12 @@ def _plan_import(
     from kvnode import pipeline
     from kvnode.pipeline.selection import nothing_selected
 
-    source: pipeline.Files | pipeline.Store
+    source: Files | Environment | pipeline.Store
     with ExitStack() as stack:
         if args.source_endpoints is not None:
             positional(args, 0, "give either files or --source-endpoints, not both")
+            if _given_flags(args, SOURCE_ENVIRONMENT_FLAGS):
+                raise Fault("give either an environment or --source-endpoints, not both", EXIT_ARGS)
             for flag in _given_flags(args, FILE_FLAGS):
                 if flag == "--ignore":
                     raise nothing_selected(flag, "a store has no files, and --exclude takes keys")
@@ -216,7 +274,8 @@ def _plan_import(
         elif given := _given_source_flags(args):
             raise Fault(f"{given[0]} needs --source-endpoints", EXIT_ARGS)
         else:
-            source = _files(args)
+            with _source_faults(args):
+                source = _files(args)
         with _source_faults(args), _rare_garbage_collection():
             plan = pipeline.plan(
                 client,
@@ -239,7 +298,8 @@ def _plan_import(
 def _load_plan(args: Args, client: Client, display: Display) -> Plan:
     from kvnode.pipeline import load_plan
 
-    given = args.positional or _given_flags(args, [TARGET_PREFIX, EXCLUDE, REJECTS, *SOURCE_FLAGS])
+    flags = [*SOURCE_ENVIRONMENT_FLAGS, TARGET_PREFIX, EXCLUDE, REJECTS, *SOURCE_FLAGS]
+    given = args.positional or _given_flags(args, flags)
     if given:
         raise Fault(
             f"{given[0]} can't be used with --plan",
@@ -259,13 +319,21 @@ def _given_source_flags(args: Args) -> list[str]:
     return _given_flags(args, (flag for flag in SOURCE_FLAGS if flag.name.startswith("source_")))
 
 
-def _files(args: Args) -> Files:
+def _files(args: Args) -> Files | Environment:
     from kvnode.pipeline import Files
 
+    if args.env is not None:
+        positional(args, 0, "give either files or --env, not both", _NAME_THE_DIRECTORY)
+    if environment := maybe_environment(args, **_file_options(args)):
+        return environment
     if not args.positional and not _has_piped_input():
-        raise Fault("no source is given", EXIT_ARGS, "name a file or a folder")
-    return Files(
-        *args.positional or ["-"],
+        hint = "name a file or a folder, or an environment with --env"
+        raise Fault("no source is given", EXIT_ARGS, hint)
+    return Files(*args.positional or ["-"], **_file_options(args))
+
+
+def _file_options(args: Args) -> dict[str, Any]:
+    return dict(
         format=args.format,
         strip_newline=args.strip_newline,
         allow_encrypted=args.allow_encrypted,

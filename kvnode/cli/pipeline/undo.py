@@ -12,7 +12,12 @@ from kvnode.cli.flags import Args, Flag, switch, when
 from kvnode.cli.global_flags import client_command
 from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.apply_plan import apply_plan
-from kvnode.cli.pipeline.flags import TARGET_FLAGS, WHEN_HELP, WRITE_FLAGS, exclude_patterns, folder
+from kvnode.cli.pipeline.environment_flags import (
+    TARGET_ENVIRONMENT_FLAGS,
+    maybe_environment,
+    prefix_and_exclusions,
+)
+from kvnode.cli.pipeline.flags import TARGET_FLAGS, WHEN_HELP, WRITE_FLAGS, folder
 from kvnode.cli.pipeline.resources import open_cluster
 
 _ALLOW_EMPTY = switch("allow-empty", "Let a source without any key prune the whole prefix")
@@ -20,6 +25,7 @@ _ALLOW_EMPTY = switch("allow-empty", "Let a source without any key prune the who
 
 @client_command(
     "REVISION|FIRST-LAST...",
+    *TARGET_ENVIRONMENT_FLAGS,
     *TARGET_FLAGS,
     *WRITE_FLAGS,
     _ALLOW_EMPTY,
@@ -47,12 +53,12 @@ def revert(args: Args) -> None:
     from kvnode import pipeline
 
     revisions = [*map(_parse_revisions, args.positional or [""])]
+    target = prefix_and_exclusions(args, args.prefix, maybe_environment(args))
     with open_cluster(args) as (client, display):
         plan = pipeline.plan_revert(
             client,
             revisions,
-            prefix=args.prefix,
-            exclude=exclude_patterns(args),
+            **target,
             digest=args.digest,
             archive=open_source(args, display.progress),
             progress=display.progress,
@@ -77,6 +83,7 @@ def _parse_revisions(text: str) -> range:
 @client_command(
     "[FOLDER/]",
     when("at", f"Return to {WHEN_HELP}"),
+    *TARGET_ENVIRONMENT_FLAGS,
     *TARGET_FLAGS,
     *WRITE_FLAGS,
     _ALLOW_EMPTY,
@@ -91,6 +98,9 @@ def rollback(args: Args) -> None:
     # Undo all changes of the last two hours
     kvnode rollback --prefix /shop/ --at 2h -m "The pool was too large"
 
+    # Roll back an environment of .kvnode.yml, except its excluded keys
+    kvnode rollback --env production --at 2h
+
     # Roll back to before the last compaction, using a backup archive
     kvnode rollback --prefix /shop/ --at 3d --archive s3://bucket/folder
 
@@ -99,13 +109,12 @@ def rollback(args: Args) -> None:
     """
     from kvnode import pipeline
 
-    prefix = folder(args, REVERT_OR_ROLLBACK)
+    target = prefix_and_exclusions(args, folder(args, REVERT_OR_ROLLBACK), maybe_environment(args))
     with open_cluster(args) as (client, display):
         plan = pipeline.plan_rollback(
             client,
-            prefix=prefix,
+            **target,
             to=args.at,
-            exclude=exclude_patterns(args),
             archive=open_source(args, display.progress),
             progress=display.progress,
         )

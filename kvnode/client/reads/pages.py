@@ -18,8 +18,9 @@ class Pager:
     `read(start, end, limit=N)` makes one Range. Its errors are passed on.
     """
 
-    def __init__(self, read: Callable[..., RangeResult]) -> None:
+    def __init__(self, read: Callable[..., RangeResult], keys_max: int = PAGE_KEYS_MAX) -> None:
         self._read = read
+        self._keys_max = keys_max
         self._limit = _FIRST_LIMIT
 
     def pages(self, start: bytes, end: bytes) -> Iterator[list[KeyValue]]:
@@ -44,5 +45,5 @@ class Pager:
             size = sum([len(stored.key) + len(stored.value) for stored in page.kvs])
             size += sum([len(stored.stamp.message) for stored in page.kvs if stored.stamp])
             # Aim at PAGE_BYTES, but at most double, because later values may be much larger.
-            self._limit = min(limit * PAGE_BYTES // size + 1, 2 * limit, PAGE_KEYS_MAX)
+            self._limit = min(limit * PAGE_BYTES // size + 1, 2 * limit, self._keys_max)
         return page

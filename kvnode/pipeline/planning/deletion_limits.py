@@ -31,10 +31,18 @@ def parse_limit(max_deletes: int | str) -> int | Fraction:
 
 def check_limit(deleted: int, existing: int, max_deletes: int | str) -> None:
     """Raises PipelineError if deleting so many of the existing keys exceeds the limit."""
-    limit = parse_limit(max_deletes)
-    allowed = limit if isinstance(limit, int) else limit * existing
-    if deleted > allowed:
+    if _exceeds(deleted, existing, max_deletes):
         raise _refusal(deleted, existing, f"--max-deletes is {max_deletes}")
+
+
+def check_environment_limit(deleted: int, existing: int, max_deletes: int | str) -> None:
+    """Like `check_limit`, for the limit in .kvnode.yml. A flag can't raise that one."""
+    if _exceeds(deleted, existing, max_deletes):
+        raise PipelineError(
+            f"{deleted:,} of {existing:,} keys would be deleted, but the environment has "
+            f"`max-deletes: {max_deletes}`; if that is intended, raise it to {deleted} "
+            "in .kvnode.yml"
+        )
 
 
 def check_empty_source(deleted: int, allow_empty: bool, needs_limit: bool) -> None:
@@ -56,6 +64,11 @@ def check_default_limit(deleted: int, existing: int, is_piped: bool) -> None:
     limit = _default_limit(existing)
     if deleted > limit:
         raise _refusal(deleted, existing, f"the default limit for this many keys is {limit:,}")
+
+
+def _exceeds(deleted: int, existing: int, max_deletes: int | str) -> bool:
+    limit = parse_limit(max_deletes)
+    return deleted > (limit if isinstance(limit, int) else limit * existing)
 
 
 def _default_limit(existing: int) -> int:

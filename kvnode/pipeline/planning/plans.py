@@ -19,6 +19,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cache
+from typing import Any
 
 from kvnode.base.errors import reason_of
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
@@ -30,6 +31,7 @@ from kvnode.client.results import Stamp
 from kvnode.pipeline.changes import (
     Action,
     Change,
+    Overwritten,
     PartialWriteError,
     Result,
     Summary,
@@ -51,8 +53,10 @@ from kvnode.pipeline.planning.deletion_limits import (
     MaxDeletes,
     check_default_limit,
     check_empty_source,
+    check_environment_limit,
     check_limit,
 )
+from kvnode.pipeline.planning.overwritten import find_overwritten, read_stamps
 from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from kvnode.pipeline.planning.republishing import read_mapping
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
@@ -64,7 +68,15 @@ from kvnode.pipeline.prefix_counts import empty_prefix, maybe_count, prefix_hint
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.contents import Record, SourceContents
-from kvnode.pipeline.source.kinds import Source, Store, read_keys, read_source, shape_of
+from kvnode.pipeline.source.environments import Environment
+from kvnode.pipeline.source.kinds import (
+    Source,
+    Store,
+    arguments_for,
+    read_keys,
+    read_source,
+    shape_of,
+)
 from kvnode.pipeline.source.options import OPTIONS_FILE, PathName, ReadOptions
 from kvnode.pipeline.source.outline import Outline
 from kvnode.pipeline.source.schema import Schema, load_schema
@@ -79,10 +91,10 @@ def plan(
     source: Source,
     *,
     prefix: Data = "",
-    prune: bool = False,
+    prune: bool | None = None,
     exclude: Data | Iterable[Data] = (),
     skip_existing: bool = False,
-    override: bool = False,
+    override: bool | None = None,
     exact: bool = False,
     lists: str | None = None,
     json_depth: int | None = None,
@@ -97,6 +109,7 @@ def plan(
     client: a client of the store. With a backup archive (`RecordedPast`) instead, the plan only
         shows the difference, and can't be applied.
     source: a path, several paths, `Files`, `Store`, a mapping, or an iterable of (key, value).
+        It may also be an `Environment`, which sets `prefix`, `prune` and other arguments itself.
         Keys and values are str or bytes. A mapping with any other value is nested data, and is
         read like the same JSON file. NaN is refused. Write a data frame to a JSONL file first, and
         pass `Files` with a `key_template`.
@@ -124,8 +137,9 @@ def plan(
     Errors: SourceError with all problems in the source, OptionError if an option selects nothing,
     PipelineError, and the client's errors.
     """
-    check_switches(prune=prune, skip_existing=skip_existing, skip_invalid=skip_invalid)
-    prefix = as_folder(prefix)
+    check_switches(skip_existing=skip_existing, skip_invalid=skip_invalid)
+    arguments = arguments_for(source, prefix, prune, override, schema)
+    prefix, prune, override, schema = arguments
     if prune and not prefix:
         raise OptionError("--prune needs a --prefix, or it could delete any key of the store")
     if prune and skip_invalid:
@@ -155,7 +169,10 @@ def plan(
     contents, exclusions = _hold_back(contents, given, client, options, revision)
     has_skipped = bool(contents.problems)
     target = Target(prefix, exclusions, prune, skip_existing, contents.outline, has_skipped)
-    return Plan(client, contents, target, revision, progress)
+    in_force = (
+        source.in_force(arguments, exclusions.bare) if isinstance(source, Environment) else {}
+    )
+    return Plan(client, contents, target, revision, progress, options=in_force)
 
 
 def _hold_back(
@@ -319,6 +336,7 @@ class Plan:
     """The difference between a source and its target. The `plan` functions create it.
 
     prefix: the target's prefix.
+    options: for an `Environment`, the options in force, named as in .kvnode.yml. Otherwise empty.
     revision: the revision that was compared.
     source_revision: the revision that was read, if the source is a store. Otherwise 0.
     summary: how many keys would be added, changed and deleted.
@@ -343,6 +361,7 @@ class Plan:
         progress: Progress,
         comparison_type: type[Comparison] = Comparison,
         review: ReviewedState | None = None,
+        options: dict[str, Any] | None = None,
     ) -> None:
         self._review = review  # of a plan that was saved
         self._is_past = bool(revision) or isinstance(client, RecordedPast)
@@ -353,6 +372,7 @@ class Plan:
         self._progress = progress
         self._comparison = self._compare(revision)
         self.prefix: bytes = target.prefix
+        self.options: dict[str, Any] = options or {}
         self.revision: int = self._comparison.revision
         self.source_revision: int = contents.revision
         self.summary: Summary = self._comparison.summary
@@ -394,8 +414,17 @@ class Plan:
         """
         for page in self._comparison.changes.pages():
             changes = [change for change in page if only in (None, change.action)]
-            stamps = self._stamps([change.key for change in changes if change.previous is not None])
+            replaced = [change.key for change in changes if change.previous is not None]
+            stamps = {} if self._is_past else read_stamps(self._comparison, replaced)
             yield from ((change, stamps.get(change.mod_revision)) for change in changes)
+
+    def overwritten(self) -> list[Overwritten]:
+        """Reads who made the changes that would be replaced or deleted, when, and why.
+
+        It lists each revision once, the newest first, unless `stamped_changes` has no stamp for it.
+        Errors: PipelineError, and the client's errors.
+        """
+        return self._overwritten(self._comparison)
 
     def save(
         self,
@@ -460,6 +489,7 @@ class Plan:
         max_deletes: the limit on deleted keys: a number, or a percentage such as "25%". By default
             a prune may delete half of up to 20 keys, 10 of up to 50 keys, and a fifth of more keys.
             If the source is a pipe, the default is 0. A list that only gets shorter doesn't count.
+            An `Environment`'s limit replaces the default, and applies as well as this one.
         allow_empty_source: accept tables and JSONL files without rows, and prune their former
             rows. A source without any key also needs `max_deletes`, except in a rollback.
         if_revision: write only if the compared keys are as they were at this revision. Pass
@@ -490,10 +520,14 @@ class Plan:
         """Checks and writes, and compares again after each conflict. Errors: as for `apply`."""
         comparison = self._comparison
         earlier = Summary()  # what the attempts before the current one have written
+        overwritten: dict[int, Overwritten] = {}  # by revision
 
         def finish() -> Result:
             unchanged = self.unchanged if earlier.total else comparison.unchanged
             self.result = writer.finish(self.prefix, comparison, unchanged)
+            self.result.overwritten = [
+                overwritten[key] for key in sorted(overwritten, reverse=True)
+            ]
             return self.result
 
         try:
@@ -503,6 +537,9 @@ class Plan:
                     earlier = replace(writer.written)  # a copy
                 comparison = self._reviewed(comparison, safeguards.atomic)
                 self._check(comparison, safeguards, deleted_before=earlier.deleted)
+                if not earlier.total:
+                    overwritten.clear()
+                overwritten |= {each.revision: each for each in self._overwritten(comparison)}
                 with suppress(ConflictError):
                     if not safeguards.atomic:
                         writer.write_in_batches(comparison, max_rate)
@@ -535,19 +572,11 @@ class Plan:
         stored = maybe_count(self._client, self.prefix, self.revision)
         return None if stored is None else stored - self._comparison.existing
 
-    def _stamps(self, keys: list[bytes]) -> dict[int, Stamp | None]:
-        """Returns the stamps of the sorted keys, by revision."""
-        client = self._client
-        if self._is_past or not isinstance(client, Client):
-            return {}
-
-        def read(revision: int = 0) -> dict[int, Stamp | None]:
-            stored_by_key = StoreReader(client, revision, keys_only=True, stamps=True).find(keys)
-            return {stored.mod_revision: stored.stamp for stored in stored_by_key.values()}
-
-        with suppress(CompactedReadError):
-            return read(self.revision)
-        return despite_compactions(read)
+    def _overwritten(self, comparison: Comparison) -> list[Overwritten]:
+        """A revert overwrites only the revisions that its caller has named."""
+        if self._is_past or self._comparison_type is Reversal:
+            return []
+        return find_overwritten(comparison)
 
     def _compare(self, revision: When = 0) -> Comparison:
         def read() -> Comparison:
@@ -597,6 +626,8 @@ class Plan:
         retry after a conflict could use up the whole limit again.
         """
         limit, target, is_piped = safeguards.max_deletes, self._target, self._contents.piped
+        own_limit = self._contents.max_deletes
+        is_limited = limit is not None or own_limit is not None
         deleted = deleted_before + _counted_deletions(comparison, target.outline, is_piped)
         existing = self._contents.records.item_count
         is_revert = self._comparison_type is Reversal
@@ -606,10 +637,12 @@ class Plan:
         if deleted and not is_revert and not self._review:
             if not self._contents.records.item_count:
                 # A nightly job always allows empty parts, so that flag alone confirms nothing.
-                needs_limit = limit is None and self._comparison_type is not Rollback
+                needs_limit = not is_limited and self._comparison_type is not Rollback
                 check_empty_source(deleted, safeguards.allow_empty_source, needs_limit)
-            elif limit is None:
+            elif not is_limited:
                 check_default_limit(deleted, existing, is_piped)
+        if own_limit is not None:
+            check_environment_limit(deleted, existing, own_limit)
         if limit is not None:
             check_limit(deleted, existing, limit)
 
@@ -628,7 +661,8 @@ def _counted_deletions(comparison: Comparison, outline: Outline, is_piped: bool)
     if not (outline and comparison.summary.deleted):
         return comparison.summary.deleted
     deletions = (change for change in comparison.changes if change.action == "deleted")
-    return sum(loses_data(deletion, outline, is_piped) for deletion in deletions)
+    keeps_metadata = comparison.keeps_metadata()
+    return sum(loses_data(deletion, outline, is_piped, keeps_metadata) for deletion in deletions)
 
 
 def _outcome(result: Result, planned: int) -> str:

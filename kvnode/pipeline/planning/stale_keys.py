@@ -18,12 +18,13 @@ from typing import NamedTuple
 
 from kvnode.base.text.long_lists import first_lines
 from kvnode.client.messages import prefix_range
+from kvnode.client.recipes.key_types import ITEM, key_type
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.changes import Change
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.source.contents import Record
-from kvnode.pipeline.source.outline import Outline
+from kvnode.pipeline.source.outline import INDEX, Outline
 from kvnode.pipeline.store_reader import AnyReader
 
 
@@ -83,15 +84,21 @@ def find_leftovers(
     return Leftovers(sorted(stale), contradictions)
 
 
-def loses_data(deletion: Change, outline: Outline, is_piped: bool) -> bool:
+def loses_data(deletion: Change, outline: Outline, is_piped: bool, keeps_metadata: bool) -> bool:
     """Returns whether a deletion counts toward the limit on deletes.
 
     A list that only gets shorter is an ordinary edit. But a file may have been cut off before the
-    first item, and a pipe may have broken after any.
+    first item, and a pipe may have broken after any. And the key must have been an item: otherwise
+    `users: [x]` with numbered lists could delete users/1001 and all its like, past any limit.
     """
     if outline.is_placeholder(deletion.key, deletion.previous or b"", deletion.previous_metadata):
         return False
-    return is_piped or not outline.list_length(deletion.key)
+    was_item = (
+        not keeps_metadata
+        or ITEM in key_type(deletion.previous_metadata).levels
+        or INDEX.search(deletion.key)
+    )
+    return is_piped or not (was_item and outline.list_length(deletion.key))
 
 
 def _candidates(outline: Outline, reader: AnyReader) -> Iterator[KeyValue]:

@@ -1,6 +1,9 @@
 """Reads what is to be published, and turns it into checked and sorted records.
 
-`kinds` takes any source. Files then pass these stages, which `stages` connects. Each is a function
+`kinds` takes any source. `environments` has those that .kvnode.yml names, and `options_file` reads
+that file.
+
+Files then pass these stages, which `stages` connects. Each is a function
 that returns a value, and its problems are a part of that value.
 
     finding/     paths and options -> the files to read

@@ -50,6 +50,8 @@ class SourceContents:
     """Whether a part came from a pipe, whose writer may have failed unnoticed."""
     exclude: list[str] = field(default_factory=list)
     """The patterns to exclude that the source's own options set."""
+    max_deletes: int | str | None = None
+    """The limit on deletes that they set."""
     empty_parts: list[Problem] = field(default_factory=list)
     """The problems that --allow-empty excuses."""
     empty_values: dict[bytes, Problem] = field(default_factory=dict)

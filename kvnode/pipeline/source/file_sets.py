@@ -10,7 +10,7 @@ from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats.reading import Allowance
 from kvnode.pipeline.selection import OPTIONAL, nothing_selected
 from kvnode.pipeline.source.contents import SourceContents
-from kvnode.pipeline.source.finding.listing import Listing, list_files
+from kvnode.pipeline.source.finding.listing import Listing, Root, list_files
 from kvnode.pipeline.source.finding.search import Found, unreadable
 from kvnode.pipeline.source.options import STDIN, Files, ReadOptions
 from kvnode.pipeline.source.parsing.file_parser import EXTRACT_ROWS
@@ -26,14 +26,19 @@ _EMPTY_VALUE = (
 )
 
 
-def read_files(files: Files, options: ReadOptions) -> SourceContents:
-    """Errors: SourceError, PipelineError, OSError."""
-    listing = list_files(files, options)
+def read_files(files: Files, options: ReadOptions, root: Root | None = None) -> SourceContents:
+    """`root` is given if the files are an environment's layers.
+
+    Errors: SourceError, PipelineError, OSError.
+    """
+    listing = list_files(files, options, root)
     options = replace(options, shape=listing.shape, allow_encrypted=files.allow_encrypted)
     allowance = Allowance()
     readable = [found for found in listing.files if not found.refusal]
     collected = collect(parse_files(readable, files, options, allowance), options, allowance)
     listing.links.check_unchanged()
+    if root:
+        root.links.check_unchanged()
 
     problems = [*listing.problems, *_refused_files(listing)]
     empty_parts = []
@@ -102,11 +107,11 @@ def _require_table(files: Files, parts: list[Part]) -> None:
 def _require_profiles(files: Files, listing: Listing, parts: list[Part]) -> None:
     """With a mistyped profile, the import would publish the defaults."""
     known = {profile for part in parts for profile in part.profiles}
-    needs_none = not (known or files.shape.profiles or listing.has_folder)
+    needs_none = not (known or files.shape.profiles or listing.is_whole)
     if needs_none or not parts:
         return
     stems = tuple(os.path.splitext(part.file.path)[0] for part in parts)
-    for profile in listing.shape.profiles:
+    for profile in dict.fromkeys(name for found in listing.files for name in found.shape.profiles):
         if profile not in known and not any(stem.endswith(f"-{profile}") for stem in stems):
             others = ", ".join(sorted(known)) or "none"
             explanation = f"no document is for the profile {profile}; the source has {others}"
@@ -115,6 +120,6 @@ def _require_profiles(files: Files, listing: Listing, parts: list[Part]) -> None
 
 def _patterns_to_exclude(listing: Listing, options: ReadOptions) -> list[str]:
     """A named file need not have the keys of its folder's patterns, unless it is to prune."""
-    if listing.has_folder or options.prune:
+    if listing.is_whole or options.prune:
         return listing.exclude
     return [OPTIONAL + pattern.removeprefix(OPTIONAL) for pattern in listing.exclude]

@@ -29,6 +29,7 @@ from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source import python_data
 from kvnode.pipeline.source.contents import Record, SourceContents
 from kvnode.pipeline.source.decoding.text import Text
+from kvnode.pipeline.source.environments import Arguments, Environment
 from kvnode.pipeline.source.file_sets import read_files
 from kvnode.pipeline.source.options import (
     NO_OPTIONS,
@@ -61,7 +62,13 @@ class Store:
 
 
 Source = (
-    PathName | Iterable[PathName] | Files | Store | Mapping[Any, Any] | Iterable[tuple[Data, Data]]
+    PathName
+    | Iterable[PathName]
+    | Files
+    | Environment
+    | Store
+    | Mapping[Any, Any]
+    | Iterable[tuple[Data, Data]]
 )
 """The input of `plan` and `validate`: files, a prefix of a store, or data in memory."""
 
@@ -72,12 +79,22 @@ def shape_of(exact: bool, lists: str | None, json_depth: int | None) -> Shape:
     return make_shape({"exact": exact or None, "lists": lists, "json-depth": json_depth})
 
 
+def arguments_for(
+    source: Source, prefix: Data, prune: bool | None, override: bool | None, schema: Schema | None
+) -> Arguments:
+    """Completes these arguments of `plan`. Errors: TypeError, OptionError."""
+    switches = {"prune": prune, "override": override}
+    check_switches(**{name: value for name, value in switches.items() if value is not None})
+    if isinstance(source, Environment):
+        return source.arguments(prefix, prune, override, schema)
+    return Arguments(as_folder(prefix), bool(prune), bool(override), schema)
+
+
 def read_source(source: Source, exclusions: Exclusions, options: ReadOptions) -> SourceContents:
     """Reads and checks a whole source. Errors: SourceError, PipelineError, OSError.
 
     exclusions: only a store leaves these keys out.
     """
-    check_switches(override=options.override, skip_invalid=options.skip_invalid)
     with suppress(MemoryError):  # the memory is free again only after this block
         return _read(source, exclusions, options)
     raise PipelineError(
@@ -104,7 +121,7 @@ def validate(
     *,
     prefix: Data = "",
     schema: Schema | None = None,
-    override: bool = False,
+    override: bool | None = None,
     exact: bool = False,
     lists: str | None = None,
     json_depth: int | None = None,
@@ -116,13 +133,14 @@ def validate(
     The parameters are those of `plan`. Errors: SourceError with all problems, PipelineError,
     OSError.
     """
-    prefix = as_folder(prefix)
+    prefix, prune, override, schema = arguments_for(source, prefix, None, override, schema)
     options = ReadOptions(
         prefix,
         max_record_bytes,
         progress,
         shape_of(exact, lists, json_depth),
         override=override,
+        prune=prune,
         checks_files=True,
         schema=load_schema(schema),
     )
@@ -161,6 +179,9 @@ def _read(source: Source, exclusions: Exclusions, options: ReadOptions) -> Sourc
         contents = _read_store(source, exclusions, replace(options, record_bytes_max=sys.maxsize))
         _require_keys(source, contents, options.prefix)
         return contents
+    if isinstance(source, Environment):
+        contents = read_files(source.files, options, source.root)
+        return replace(contents, exclude=source.exclude, max_deletes=source.max_deletes)
     if isinstance(source, Files):
         return read_files(source, options)
     if isinstance(source, str | os.PathLike):

@@ -1,9 +1,6 @@
 """The options of a source. Those that decide which keys its files become are its *shape*.
 
-A shape comes from flags, and from the file .kvnode.yml in the source's folder. Whoever opens a pull
-request can change that file, and CI then reads it. So it can hold only these options, and none of
-them can reach outside the source or the prefix. The time that its patterns may take is limited for
-the same reason.
+A shape comes from flags, and from the file .kvnode.yml, which `options_file` reads.
 """
 
 from __future__ import annotations
@@ -18,7 +15,7 @@ import msgspec
 
 from kvnode.base.progress import Progress, no_progress
 from kvnode.client.recipes.key_codec import Codec
-from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
+from kvnode.pipeline.errors import OptionError, check_switches
 from kvnode.pipeline.formats.detection import FORMATS
 from kvnode.pipeline.formats.key_template import KeyTemplate
 from kvnode.pipeline.formats.tree_keys import Layout
@@ -34,7 +31,9 @@ PathName = str | os.PathLike[str]
 """The path of a file or a directory."""
 
 
-class Shape(msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=True):
+class Shape(
+    msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=True, omit_defaults=True
+):
     """`Files` describes the fields. None means that an option is not set."""
 
     exact: bool | None = None
@@ -72,13 +71,17 @@ class Shape(msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=T
 NO_OPTIONS = Shape()
 
 
-def make_shape(options: Any) -> Shape:
-    """Checks options that are named as in the file. Errors: PipelineError."""
+def convert[T](options: dict[str, Any], kind: type[T]) -> T:
+    """Checks the types of options that are named as in the file. Errors: OptionError."""
     try:
-        shape = msgspec.convert(options, Shape)
+        return msgspec.convert(options, kind)
     except msgspec.ValidationError as error:
-        known = ", ".join(Shape.__struct_encode_fields__)
-        raise OptionError(f"invalid option: {error} (the options are {known})") from None
+        raise OptionError(f"invalid option: {error}") from None
+
+
+def make_shape(options: dict[str, Any]) -> Shape:
+    """Checks options that are named as in the file. Errors: PipelineError."""
+    shape = convert(options, Shape)
     if isinstance(shape.documents, str) and shape.documents != "all":
         shape = msgspec.structs.replace(shape, documents=(shape.documents,))
     if shape.documents == ():
@@ -93,19 +96,30 @@ def make_shape(options: Any) -> Shape:
     return shape
 
 
-def combine(first: Shape, second: Shape) -> Shape:
-    """Returns the options of both, except their patterns. Errors: PipelineError."""
-    options = {}
-    for field in msgspec.structs.fields(Shape):
-        first_value, second_value = getattr(first, field.name), getattr(second, field.name)
-        if field.name not in ("ignore", "exclude") and second_value is not None:
-            if first_value not in (None, second_value):
-                raise PipelineError(
-                    f"{field.encode_name} is set differently by a flag or another "
-                    f"{OPTIONS_FILE}; remove one"
+def overlay(general: Shape, *specific: Shape) -> Shape:
+    """Returns the options of all. A later option replaces an earlier one, but patterns add up."""
+    for shape in specific:
+        options = msgspec.structs.asdict(shape)
+        options["ignore"] = general.ignore + shape.ignore
+        options["exclude"] = general.exclude + shape.exclude
+        chosen = {name: value for name, value in options.items() if value is not None}
+        general = msgspec.structs.replace(general, **chosen)
+    return general
+
+
+def combine(first: Shape, *others: Shape) -> Shape:
+    """Like `overlay`, for options that must agree. Errors: OptionError."""
+    for other in others:
+        for name, written in zip(
+            Shape.__struct_fields__, Shape.__struct_encode_fields__, strict=True
+        ):
+            values = {getattr(first, name), getattr(other, name)} - {None}
+            if len(values) > 1 and name not in ("ignore", "exclude"):
+                raise OptionError(
+                    f"{written} is set differently by a flag or another {OPTIONS_FILE}; remove one"
                 )
-            options[field.name] = second_value
-    return msgspec.structs.replace(first, **options)
+        first = overlay(first, other)
+    return first
 
 
 @dataclass(frozen=True)

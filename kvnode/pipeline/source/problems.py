@@ -9,6 +9,7 @@ from kvnode.pipeline.errors import Problem, SourceError, place
 from kvnode.pipeline.formats.reading import FormatError
 from kvnode.pipeline.formats.tree import Node
 from kvnode.pipeline.source.contents import Record
+from kvnode.pipeline.source.options import Shape
 
 PROBLEM_BYTES = 170
 """What a problem costs of the `Allowance`. It stays in memory, however short its line was."""
@@ -29,6 +30,7 @@ class SourceFile(NamedTuple):
     name: its path below its source folder, or "" if it was named.
     format: "" if it could not be opened.
     locate: its `Parsed.locate`.
+    shape: its own options, or None if it is no file of a `Files`.
     """
 
     number: int
@@ -37,6 +39,7 @@ class SourceFile(NamedTuple):
     format: str = ""
     is_table: bool = False
     locate: Callable[[int], tuple[int, int]] | None = None
+    shape: Shape | None = None
 
     def problem(self, error: FormatError, keeps_text: bool = False) -> Problem:
         """Returns the problem of an invalid record. Its text may be secret."""

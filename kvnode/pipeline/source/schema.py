@@ -81,7 +81,7 @@ def load_schema(schema: Schema | None) -> Validator | None:
 
 def record_tree(record: Record, file: SourceFile, options: ReadOptions) -> Node:
     """Returns a tree that has a record's value at the path of its key."""
-    shape = options.shape
+    shape = file.shape or options.shape
     is_exact = bool(shape.exact) and (file.is_table or file.format in detection.SETTINGS)
     is_json = is_exact or (file.is_table and shape.value_field is None)
     kind, text = tree.JSON if is_json else tree.STRING, record.value.decode(errors="replace")

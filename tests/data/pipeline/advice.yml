@@ -41,7 +41,15 @@
   new_arguments: c --key-template {a}
   expected: {x: '{"a":"x"}', b/c: "1"}
 
-- advice: if it holds settings, rename it to end in .yml
+- advice: give the key-template only to the tables, under `files` in .kvnode.yml
+  files: {c/a.csv: "a\nx", c/b.json: '{"c": 1}'}
+  arguments: c --key-template {a}
+  status: 3
+  repair: "echo \"files: {a.csv: {key-template: '{a}'}}\" > c/.kvnode.yml"
+  new_arguments: c
+  expected: {x: '{"a":"x"}', b/c: "1"}
+
+- advice: or rename it to end in .yml
   files: {c/a.csv: "a\nx", c/b.json: '{"c": [{"d": 1}]}'}
   stored: {/p/gone: x, /p/x: x}
   arguments: c --key-template {a} --prefix /p --prune

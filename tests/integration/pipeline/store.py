@@ -20,6 +20,11 @@ on_etcd = pytest.mark.parametrize("store", ["etcd"], indirect=True)
 on_one_store = pytest.mark.parametrize("store", ["grpc"], indirect=True)
 
 
+def without_overwritten(printed: str) -> str:
+    """Drops the lines that name the overwritten revisions, because they have times."""
+    return re.sub(r"(?m)^! overwrites .*\n", "", printed)
+
+
 @dataclass
 class StoreUnderTest:
     url: str

@@ -11,7 +11,12 @@ from pathlib import Path
 import pytest
 
 import kvnode
-from tests.integration.pipeline.store import StoreUnderTest, on_etcd, on_one_store
+from tests.integration.pipeline.store import (
+    StoreUnderTest,
+    on_etcd,
+    on_one_store,
+    without_overwritten,
+)
 from tests.support.files.pipeline_sources import write_files
 from tests.support.servers.etcd import Etcd
 
@@ -34,10 +39,10 @@ def test_diff_import_and_undo(store: StoreUnderTest) -> None:
     diff = f"{keys}1 to add, 1 to change, 1 to delete, 0 unchanged; compared at revision {start}\n"
     printed = store.run("diff a.yml --prefix /app --prune", 1)
     blame = r"  \(last changed by 127.0.0.1 \(unverified\), [-0-9:. ]+ UTC\)"
-    assert re.subn(blame, "", printed) == (diff, 0 if store.is_etcd else 2)
+    assert re.subn(blame, "", without_overwritten(printed)) == (diff, 0 if store.is_etcd else 2)
     assert store.run("import a.yml --prefix /app --prune --dry-run") == printed
     printed = store.run("import a.yml --prefix /app --prune")
-    assert printed.startswith(
+    assert without_overwritten(printed).startswith(
         f"{keys}1 added, 1 changed, 1 deleted, 0 unchanged; revision {start + 1}\n"
     )
     store.run("diff a.yml --prefix /app --prune")
@@ -213,6 +218,7 @@ def test_values_are_shown_only_on_request(store: StoreUnderTest) -> None:
         "changed": 1,
         "deleted": 0,
         "unchanged": 0,
+        "overwritten": [last | {"first_key": "port", "keys": 1}],
         "changes": [{"action": "changed", "key": "port", "last_change": last}],
     }
     [change] = json.loads(store.run("diff a.yml -w json --show-values", 1))["changes"]

@@ -29,7 +29,7 @@ pip() { :; }
 gh() {
   case "$*" in
     "pr comment 7 --body-file "*) cp "$5" "$HUB/comment" ;;
-    "api repos/shop/config/commits/merged/pulls "*) echo reviewed ;;
+    "api repos/production/config/commits/merged/pulls "*) echo reviewed ;;
     "run list "*" --commit reviewed "*) echo 42 ;;
     "run download 42 --name "*) cp "$HUB/$5"/* "$7" ;;
     *) return 1 ;;
@@ -122,47 +122,60 @@ def test_the_workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         "github.event.pull_request.body": MESSAGE,
         "github.event.head_commit.message": MESSAGE,
     }
-    shutil.copytree(ROOT / "examples/shop", tmp_path / "repository/config")
+    shutil.copytree(ROOT / "examples/environments", tmp_path / "repository/config")
     monkeypatch.chdir(tmp_path / "repository")
-    web, comment = Path("config/web.yml"), tmp_path / "comment"
+    web, comment = Path("config/base/web.yml"), tmp_path / "comment"
     credentials = Credentials(str(ca))
     with node, Client(url, 60, credentials=credentials, user="root", password="READ") as root:
         for name, permission in USERS.items():
             root.user_add(name, permission)
             root.role_add(name)
-            root.role_grant_permission(name, permission, "/shop/", prefix=True)
+            root.role_grant_permission(name, permission, "/production/", prefix=True)
             root.user_grant_role(name, name)
         root.auth_enable()
 
         run("pull_request")
-        assert "+ /shop/db/URL\n" in comment.read_text() and "postgres" not in comment.read_text()
-        root.put("/shop/web/port", "hotfix")
-        assert "/shop/web/port: created at revision 2 by root" in run("push", "Publish")
+        assert (
+            "+ /production/db/URL\n" in comment.read_text()
+            and "postgres" not in comment.read_text()
+        )
+        pipeline.plan(root, {"web/port": "hotfix"}, prefix="/production/").apply(message="INC-4711")
+        assert "/production/web/port: created at revision 2 by root" in run("push", "Publish")
         assert "(last changed by root" in run("schedule", "Compare")
 
         assert '+ "8080"' in run("pull_request")
-        assert "~ /shop/web/port  (last changed by root" in comment.read_text()
+        assert "~ /production/web/port  (last changed by root" in comment.read_text()
         assert '- "hotfix"\n    + "8080"' in comment.read_text()
-        assert "2 added, 1 changed" in run("push")
-        stamp = root.get("/shop/web/port", stamps=True).stamp
+        assert "UTC: INC-4711\n" in comment.read_text()
+        assert "# prefix: /production/\n" in comment.read_text()
+        assert "UTC: INC-4711\n3 added, 1 changed" in run("push")
+        stamp = root.get("/production/web/port", stamps=True).stamp
         assert (stamp.author, stamp.message[:100]) == ("ci-write", MESSAGE[:100])
         assert "0 added, 0 changed" in run("push")
         run("schedule")
 
-        [artifact] = tmp_path.glob("plan-*/shop.plan")
-        pipeline.plan(root, {"web/port": "forged"}, prefix="/shop/").save(artifact)
+        [artifact] = tmp_path.glob("plan-*/production.plan")
+        pipeline.plan(root, {"web/port": "forged"}, prefix="/production/").save(artifact)
         assert "does not match the merged files" in run("push", "Publish")
 
         web.write_text("")
         run("push", "Download the reviewed plan")
-        assert "it has no keys" in run("pull_request", "Plan")
+        assert "it has no keys" in run("pull_request", "Validate")
         web.write_text("[")
         run("pull_request", "Validate")
 
-        web.unlink()
-        assert "2 of 3 keys would be deleted" in run("pull_request", "Plan")
-        for count, fails_at in (1, "Plan"), (2, ""):
+        web.write_text("{port: 8080, languages: [en, de]}")
+        options = Path("config/.kvnode.yml")
+        original = options.read_text()
+        options.write_text(original.replace("prefix: /production/", "prefix: /"))
+        assert "--prefix contradicts" in run("pull_request", "Plan")
+
+        options.write_text(original.replace("exclude: ['optional:manual/**']", "max-deletes: 99"))
+        for name in ("manual/fix", *range(11)):
+            root.put(f"/production/{name}", "x")
+        assert "11 of 15 keys would be deleted" in run("pull_request", "Plan")
+        for count, fails_at in (10, "Plan"), (11, ""):
             context["github.event.pull_request.body"] = f"Why.\r\nMax-Deletes: {count}\r\n$(false)"
             run("pull_request", fails_at)
-        assert "allows 2 deletions" in comment.read_text()
-        assert "0 added, 0 changed, 2 deleted" in run("push")
+        assert "allows 11 deletions" in comment.read_text()
+        assert "0 added, 0 changed, 11 deleted" in run("push")

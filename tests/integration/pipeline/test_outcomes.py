@@ -28,7 +28,7 @@ from kvnode.pipeline import spool
 from kvnode.pipeline.planning.lost_writes import find_write
 from kvnode.pipeline.planning.writer import ChangeWriter
 from tests.integration.pipeline.losses import WAIT_SECONDS, Loss, losing
-from tests.integration.pipeline.store import StoreUnderTest, on_one_store
+from tests.integration.pipeline.store import StoreUnderTest, on_one_store, without_overwritten
 from tests.support.files.pipeline_sources import write_files
 from tests.support.servers.node import CLI, Node
 
@@ -217,7 +217,7 @@ def test_an_import_that_stops_halfway_says_what_it_wrote(
     fail_writes(monkeypatch, None, error)
     printed = store.run(WRITES["batches"][0], status)
     assert text in printed and "3 of 4 changes were written" in printed
-    assert "~ /p/a\n~ /p/b\n+ /p/d\n1 added, 2 changed, 0 deleted" in printed
+    assert "~ /p/a\n~ /p/b\n+ /p/d\n1 added, 2 changed, 0 deleted" in without_overwritten(printed)
     store.undo(printed)
     assert store.contents() == STORED
 

@@ -31,7 +31,7 @@ CASES = [
 COMMAND = re.compile(r"(?m)^\$ (.*)\n((?:>.*\n)*)(?:    .*\n)*")
 NOISE = re.compile(
     r"""(?mx) ;\ (compared\ at\ )?revision\ \d+$ | (?<=at\ revision\ )\d+ | \ \ \(last\ changed.*
-    | ^To\ undo:.*\n | ^Error:\ the\ source\ is\ not\ valid,.*\n"""
+    | ^To\ undo:.*\n | ^!\ overwrites\ .*\n | ^Error:\ the\ source\ is\ not\ valid,.*\n"""
 )
 
 

@@ -37,8 +37,11 @@ def commands_in(block: str) -> Iterator[tuple[str, str]]:
 
 def check_console(blocks: list[str], run: Callable[..., subprocess.CompletedProcess[str]]) -> None:
     """`run` takes a program and its arguments, and returns both streams in `stdout`."""
+    moves = ""  # each command has a new shell, which repeats every earlier `cd`
     for command, printed in commands_in("".join(blocks)):
-        done = run("bash", "-c", command)
+        done = run("bash", "-c", moves + command)
+        if command.startswith("cd "):
+            moves += f"{command}; "
         different = command.startswith("kvnode diff") and "||" not in command
         assert masked(done.stdout) == masked(printed), command
         assert done.returncode == different, command

@@ -20,7 +20,8 @@ def comment(old: str, new: str, key: bytes = b"k") -> str:
     )
     plan.excluded = plan.notes = []
     plan.stamped_changes = lambda only: [(change, None)] if only == "changed" else []
-    return "\n".join(comment_lines(plan, shown={key}))
+    plan.overwritten = list
+    return "\n".join(comment_lines(plan, shown={key}, options={}))
 
 
 def side(text: str, sign: str) -> str:

@@ -1,4 +1,4 @@
-"""Decides which paths to leave out, by the rules of .gitignore.
+"""Matches paths by the rules of .gitignore, and decides which ones to leave out.
 
 As in git, each path is matched by itself, and the last matching pattern decides. The caller does
 not enter a folder that is ignored. pathspec also lets a pattern match through a path's parents, so
@@ -24,22 +24,57 @@ _SET_MEMBER = re.compile(r"(?s)\[:(\w+):\]|\\?(.)(?:-\\?(.))?")
 _CLASSES = {"alnum": "a-zA-Z0-9", "alpha": "a-zA-Z", "digit": "0-9", "lower": "a-z", "upper": "A-Z"}
 
 
-class IgnoreRules:
-    """The patterns for one source folder. Errors, also of `ignores`: PipelineError."""
+class PathPatterns:
+    """Patterns of paths, in which a folder ends with a slash. Errors of all methods: PipelineError.
 
-    def __init__(self, patterns: Sequence[str]) -> None:
-        check_size(patterns, "ignore")
-        bare = [text.removeprefix(OPTIONAL) for text in patterns]
-        self._rules = [(text, _compile(text)) for text in bare if text[:1] not in "#"]
-        self._matching = with_time_limit(self._find_matching, "the patterns to ignore")
+    purpose: completes "the patterns to" in an error.
+    """
+
+    def __init__(self, patterns: Sequence[str], purpose: str) -> None:
+        check_size(patterns, purpose)
+        bare = {text: text.removeprefix(OPTIONAL) for text in patterns}
+        self._rules = [
+            (text, _compile(bare[text], purpose)) for text in patterns if bare[text][:1] not in "#"
+        ]
+        self._matching = with_time_limit(self._find_matching, f"the patterns to {purpose}")
+
+    def matching(self, path: str) -> list[str]:
+        """Returns the patterns that match the path itself, in order."""
+        return self._matching(path) if self._rules else []
+
+    def matching_at_or_above(self, path: str) -> set[str]:
+        """Returns the patterns that match the path or one of its folders."""
+        folders = [path[: slash.end()] for slash in re.finditer("/", path)]
+        return {pattern for each in (*folders, path) for pattern in self.matching(each)}
+
+    def _find_matching(self, path: str) -> list[str]:
+        marked = path[:-1] + "\0" if path.endswith("/") else path + "\1"
+        return [text for text, rule in self._rules if rule.fullmatch(marked)]
+
+
+class IgnoreRules:
+    """The patterns for one folder. Errors, also of `ignores`: PipelineError.
+
+    outer: the rules of a folder above, which decide if none of `patterns` matches.
+    start: this folder's path below that one.
+    """
+
+    def __init__(
+        self, patterns: Sequence[str], outer: IgnoreRules | None = None, start: str = ""
+    ) -> None:
+        self._patterns = PathPatterns([text.removeprefix(OPTIONAL) for text in patterns], "ignore")
+        self._outer = outer
+        self._start = start
         self._used: set[str] = set()
         self.ignored: list[str] = []
 
     def ignores(self, path: str) -> bool:
-        """`path` is below the source folder. A folder's path ends with a slash."""
-        matching = self._matching(path) if self._rules else []
-        self._used.update(matching)
-        if is_ignored := bool(matching) and not matching[-1].startswith("!"):
+        """`path` is below the folder. A folder's path ends with a slash."""
+        is_ignored = self._outer is not None and self._outer.ignores(self._start + path)
+        if matching := self._patterns.matching(path):
+            self._used.update(matching)
+            is_ignored = not matching[-1].startswith("!")
+        if is_ignored:
             self.ignored.append(path)
         return is_ignored
 
@@ -48,12 +83,8 @@ class IgnoreRules:
         folders = tuple(path for path in self.ignored if path.endswith("/"))
         return pattern in self._used or pattern.lstrip("/").startswith(folders)
 
-    def _find_matching(self, path: str) -> list[str]:
-        marked = path[:-1] + "\0" if path.endswith("/") else path + "\1"
-        return [text for text, rule in self._rules if rule.fullmatch(marked)]
 
-
-def _compile(text: str) -> re.Pattern[str]:
+def _compile(text: str, purpose: str) -> re.Pattern[str]:
     """The result matches a path that is followed by \\0 for a folder, or \\1 for a file."""
     pattern = re.sub(r"(\\.)| +\Z", r"\1", text.removeprefix("!"))
     end = "\0" if pattern.endswith("/") else "[\0\1]"
@@ -63,7 +94,7 @@ def _compile(text: str) -> re.Pattern[str]:
         return re.compile(start + _TOKEN.sub(_translate, pattern.removeprefix("/")) + end, re.S)
     except (re.error, KeyError) as error:
         reason = getattr(error, "msg", f"the classes are {', '.join(_CLASSES)}")
-        raise OptionError(f"invalid pattern to ignore: {one_line(text)}: {reason}") from None
+        raise OptionError(f"invalid pattern to {purpose}: {one_line(text)}: {reason}") from None
 
 
 def _translate(token: re.Match[str]) -> str:

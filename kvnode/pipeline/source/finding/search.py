@@ -15,7 +15,7 @@ import os
 import re
 import stat
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -26,7 +26,7 @@ from kvnode.pipeline.formats import detection
 from kvnode.pipeline.source.decoding import other_formats
 from kvnode.pipeline.source.finding.ignoring import IgnoreRules
 from kvnode.pipeline.source.finding.swapped_links import SourceLinks
-from kvnode.pipeline.source.options import OPTIONS_FILE
+from kvnode.pipeline.source.options import NO_OPTIONS, OPTIONS_FILE, Shape
 
 _OWN_FILE = re.compile(r"\.kvnode(\..*|[-_]?ignore|rc)?", re.IGNORECASE)
 _LIKE_OPTIONS = re.compile(
@@ -60,12 +60,14 @@ class Found(NamedTuple):
     name: its path below its source folder, or "" if it was named by itself.
     folder: that source folder, as it was named.
     refusal: why it can't be read, or "".
+    shape: the options to read it with.
     """
 
     path: str
     name: str
     folder: str = ""
     refusal: str = ""
+    shape: Shape = NO_OPTIONS
 
 
 def is_bookkeeping(name: str) -> bool:
@@ -122,6 +124,13 @@ class FileFinder:
         """Notes a path that can't be read as it is."""
         self.problems.append(unreadable(path, cause))
 
+    def check_options_name(self, folder: str) -> None:
+        """Refuses the files in a folder that are meant as options, but would not be read."""
+        self.links.record_volume(folder)
+        for path in options_files(folder):
+            if os.path.basename(path) != OPTIONS_FILE:
+                self.refuse(path, f"options are read only from {OPTIONS_FILE}; rename this file")
+
     def admit_named_path(self, path: str) -> bool:
         """Returns whether a path that the user has named may be read. If not, it reports why.
 
@@ -141,20 +150,23 @@ class FileFinder:
         return self._admit_link({own_folder, *self._roots}, path)
 
     def files_in(
-        self, folder: str, rules: IgnoreRules, with_tables: bool, is_layer: bool
+        self, folder: str, rules: IgnoreRules, shape_of: Callable[[str], Shape], is_layer: bool
     ) -> list[Found]:
-        """Returns the files below a folder, except the ignored, hidden and exempt ones."""
+        """Returns the files below a folder, except the ignored, hidden and exempt ones.
+
+        shape_of: returns the options for a path below the folder.
+        """
         problem_count = len(self.problems)
         files = []
         try:
-            for found in self._walk(folder, rules, with_tables, below="", parents=()):
+            for found in self._walk(folder, rules, shape_of, below="", parents=()):
                 if self._is_expected(found, is_layer):
                     files.append(found._replace(folder=folder))
         except RecursionError:
             self.refuse(folder, "its folders are nested too deeply")
         read = {file.path for file in files if not file.refusal}
         if not (read or rules.ignored or self.problems[problem_count:]):
-            self.refuse(folder, self._explain_no_files(with_tables))
+            self.refuse(folder, self._explain_no_files(bool(shape_of("").key_template)))
         for path in sorted(read):
             plain_path = detection.without_gzip_suffix(path)
             if plain_path != path and plain_path in read and not self._takes_all:
@@ -182,7 +194,7 @@ class FileFinder:
         self,
         folder: str,
         rules: IgnoreRules,
-        with_tables: bool,
+        shape_of: Callable[[str], Shape],
         below: str,
         parents: tuple[str, ...],
     ) -> Iterator[Found]:
@@ -198,8 +210,11 @@ class FileFinder:
             mode, is_link, error = _status(path)
             is_folder = stat.S_ISDIR(mode)
             relative = f"{below}{name}/" if is_folder else below + name
-            is_job_file = not self._takes_all and _is_job_file(relative, with_tables)
-            if rules.ignores(relative) or is_job_file or is_bookkeeping(name):
+            if rules.ignores(relative) or is_bookkeeping(name):
+                continue
+            shape = shape_of(relative)
+            with_tables = bool(shape.key_template)
+            if not self._takes_all and _is_job_file(relative, with_tables):
                 continue
             # A folder named .env is usually a Python environment.
             if name.startswith(".") and (name != ".env" or is_folder) and not self._takes_all:
@@ -216,11 +231,11 @@ class FileFinder:
             elif is_folder:
                 subfolders.append((path, relative))
             elif stat.S_ISREG(mode):
-                yield Found(path, relative)
+                yield Found(path, relative, shape=shape)
             else:
                 self.refuse(path, "not a regular file")
         for path, relative in subfolders:
-            yield from self._walk(path, rules, with_tables, relative, (*parents, real_path))
+            yield from self._walk(path, rules, shape_of, relative, (*parents, real_path))
 
     def _list_folder(self, folder: str, real_path: str, is_top: bool) -> list[str]:
         """Returns the sorted names in a folder, and reports the faults of the folder itself."""
@@ -290,7 +305,7 @@ def _is_job_file(path: str, with_tables: bool) -> bool:
 
 def _explain_unread(path: str) -> str:
     if detection.is_csv(path):
-        return "CSV needs --key-template"
+        return f"CSV needs --key-template, or a key-template under `files` in {OPTIONS_FILE}"
     return _explain_format(path) or "its extension names no format, so rename it"
 
 

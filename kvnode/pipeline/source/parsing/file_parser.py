@@ -22,7 +22,8 @@ from kvnode.pipeline.source.parsing.table_hints import with_table_hint
 EXTRACT_ROWS = "if the rows are inside a document, extract them first, as with `jq .items`"
 _NOT_A_TABLE = (
     f"this is a JSON document, and not a table; {EXTRACT_ROWS}; "
-    "if it holds settings, rename it to end in .yml"
+    "if it holds settings, give the key-template only to the tables, under `files` in .kvnode.yml, "
+    "or rename it to end in .yml"
 )
 _ONLY_ROWS_IN_GZIP = (
     "gzip is read only for JSONL, and for tables with --key-template; "

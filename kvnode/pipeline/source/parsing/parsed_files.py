@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from functools import cache
 from typing import NamedTuple
 
 from kvnode.pipeline.errors import Problem
@@ -74,9 +75,16 @@ def parse_files(
     found_files: Iterable[Found], files: Files, options: ReadOptions, allowance: Allowance
 ) -> Iterator[ParsedFile]:
     """Yields a result for each file, also if it can't be read."""
-    parser = FileParser(files, options)
+
+    @cache
+    def reading_of(shape: Shape) -> tuple[FileParser, ReadOptions]:
+        own_options = replace(options, shape=shape)
+        return FileParser(files, own_options), own_options
+
     for number, found in enumerate(found_files):
-        file = SourceFile(number, "<stdin>" if found.path == STDIN else found.path, found.name)
+        path = "<stdin>" if found.path == STDIN else found.path
+        file = SourceFile(number, path, found.name, shape=found.shape)
+        parser, own_options = reading_of(found.shape)
         with ExitStack() as stack:
             try:
                 data = sys.stdin.buffer
@@ -84,9 +92,9 @@ def parse_files(
                     data = stack.enter_context(open(found.path, "rb"))
                 content = read_content(data, file.path, allowance, files.format == "files")
                 if files.format == "files":
-                    parsed = _whole_file(content, file, parser, files, options, allowance)
+                    parsed = _whole_file(content, file, parser, files, own_options, allowance)
                 else:
-                    parsed = _parse_file(content, file, parser, options, allowance)
+                    parsed = _parse_file(content, file, parser, own_options, allowance)
             except FormatError as error:
                 parsed = ParsedFile(file, problems=[file.fatal(error)])
             except OSError as error:

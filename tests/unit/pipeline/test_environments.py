@@ -1,0 +1,280 @@
+"""What .kvnode.yml may say, and that a pull request gains nothing by editing it."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from kvnode import pipeline
+from kvnode.cli.main import load
+from kvnode.pipeline import Environment, Files, OptionError, SourceError
+from kvnode.pipeline.keys import Exclusions
+from kvnode.pipeline.source.kinds import read_source
+from kvnode.pipeline.source.options import ReadOptions
+from tests.support.files.pipeline_sources import write_files
+
+SHEET = {"key-template": "flags/{flag}", "value-field": "enabled"}
+ALLOWED = {
+    *("prefix", "prune", "override", "max-deletes", "schema", "exclude", "ignore", "documents"),
+    *("exact", "lists", "json-depth", "empty-map", "key-template", "value-field", "encoding"),
+    "inline-comments",
+}
+FORBIDDEN = sorted(
+    {
+        flag.names.split()[0]
+        for command in map(load, ("import", "diff", "export"))
+        for flag in (*command.flags, *command.shared)
+    }
+    - ALLOWED
+)
+
+
+@pytest.fixture(autouse=True)
+def checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The current folder is a checkout with the directory config/. Nothing else may be read."""
+    names = "outside/a.yml", "repo/other/a.yml", "repo/config-old/a.yml", "repo/config/.git/a.yml"
+    write_files(tmp_path, dict.fromkeys((*names, "repo/.git/a.yml"), "hunter2: 1"))
+    write_files(tmp_path / "repo/config", {"base/web.yml": "port: 80", "prod/web.yml": "port: 443"})
+    monkeypatch.chdir(tmp_path / "repo")
+
+
+def define(top: dict | None = None, **options: object) -> None:
+    own = {"layers": ["base", "prod"], "prefix": "/p/"} | options
+    Path("config/.kvnode.yml").write_text(json.dumps({**(top or {}), "environments": {"p": own}}))
+
+
+def keys(source: Environment | Files | None = None) -> dict[str, str]:
+    source = source or Environment("p", "config")
+    options = ReadOptions(b"", 1 << 20, override=isinstance(source, Environment))
+    records = read_source(source, Exclusions(b"", ()), options).records
+    return {record.key.decode(): record.value.decode() for record in records}
+
+
+def refusal(**file_options: object) -> str:
+    with pytest.raises(pipeline.PipelineError) as caught:
+        pipeline.validate(Environment("p", "config", **file_options))
+    assert "hunter2" not in str(caught.value)
+    return caught.value.flag_text
+
+
+@pytest.mark.parametrize("allow_links", [False, True])
+@pytest.mark.parametrize(
+    "path",
+    [
+        *("../other/a.yml", "../config-old/a.yml", "../../outside/a.yml", "base/../../other/a.yml"),
+        *("{cwd}/other/a.yml", "{cwd}/config/base/web.yml", "/dev/stdin", ".git/a.yml"),
+        *("to-file.yml", "to-folder/a.yml", "to-git/a.yml", "to-link.yml", "to-similar/a.yml"),
+    ],
+)
+def test_paths_stay_below_the_directory(path: str, allow_links: bool) -> None:
+    os.symlink("../other/a.yml", "config/to-file.yml")
+    os.symlink("to-file.yml", "config/to-link.yml")
+    os.symlink("../../outside", "config/to-folder")
+    os.symlink("../config-old", "config/to-similar")
+    os.symlink(".git", "config/to-git")
+    path = path.format(cwd=Path.cwd())
+    for options in (
+        {"layers": [path]},
+        {"schema": path},
+        {"layers": [os.path.dirname(path) or ".."]},
+    ):
+        define(**options)
+        assert "stays below config and outside .git" in refusal(allow_links=allow_links)
+
+
+@pytest.mark.parametrize("layer", ["base", "./base/", "to-base", "a..b/c", ".hidden", "-"])
+def test_paths_below_the_directory_are_read(layer: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    write_files("config", {f"{name}/web.yml": "port: 80" for name in ("a..b/c", ".hidden", "-")})
+    write_files("config", {"rules/s.yml": "required: [web]"})
+    os.symlink("base", "config/to-base")
+    os.symlink("rules/s.yml", "config/schema.yml")
+    define(layers=[layer], schema="schema.yml")
+    assert pipeline.validate(Environment("p", Path("config").absolute())).keys == 1
+    monkeypatch.chdir("config")
+    assert keys(Environment("p")) == {"web/port": "80"}
+
+
+def test_a_link_inside_a_layer_needs_the_callers_consent() -> None:
+    os.symlink("../../other/a.yml", "config/prod/a.yml")
+    define()
+    assert "a link leads out of the source" in refusal()
+    assert "a/hunter2" in keys(Environment("p", "config", allow_links=True))
+
+
+@pytest.mark.parametrize("path", ["config/.kvnode.yml", "config/base/.kvnode.yml"])
+def test_options_are_not_read_through_a_link_that_leaves(path: str) -> None:
+    define()
+    Path(path).unlink(missing_ok=True)
+    os.symlink(Path("other/a.yml").absolute(), path)
+    assert "stays below config" in refusal()
+
+
+@pytest.mark.parametrize("target", ["../outside", ".git"])
+def test_the_directory_is_not_replaced_by_a_link_that_leaves(target: str) -> None:
+    define(layers=["a.yml"])
+    shutil.copy("config/.kvnode.yml", target)
+    shutil.rmtree("config")
+    os.symlink(target, "config")
+    assert "a link leads out of the source" in refusal()
+    assert keys(Environment("p", "config", allow_links=True)) == {"hunter2": "1"}
+
+
+def test_the_options_and_the_layers_are_of_one_version() -> None:
+    define()
+    os.symlink("config", "current")
+    environment = Environment("p", "current")
+    assert keys(environment)
+    shutil.copytree("config", "newer")
+    os.remove("current")
+    os.symlink("newer", "current")
+    with pytest.raises(SourceError, match="replaced while it was read"):
+        keys(environment)
+
+
+@pytest.mark.parametrize("name", FORBIDDEN)
+def test_no_other_flag_can_be_set(name: str) -> None:
+    for top, own in (
+        ({name: True}, {}),
+        ({}, {name: True}),
+        ({"files": {"*": {name: True}}}, {}),
+        ({}, {"files": {"*": {name: True}}}),
+        ({}, {name.replace("-", "_"): True}),
+    ):
+        define(top, **own)
+        assert "unknown field" in refusal()
+
+
+def test_the_forbidden_flags_include_the_dangerous_ones() -> None:
+    dangerous = "endpoints password cacert output save allow-links allow-encrypted show-values"
+    assert {*dangerous.split(), "show-values-of", "allow-empty"} <= set(FORBIDDEN)
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ({"layers": []}, "length >= 1"),
+        ({"layers": ["base"] * 101}, "length <= 100"),
+        ({"layers": [""]}, "$.layers[0]"),
+        ({"layers": ["a\0b"]}, "$.layers[0]"),
+        ({"layers": ["base", "prd"]}, "config/prd: no such file"),
+        ({"prefix": ""}, "$.prefix"),
+        ({"prefix": None}, "$.prefix"),
+        ({"prefix": "/p/\n"}, "$.prefix"),
+        ({"prune": "false"}, "$.prune"),
+        ({"max-deletes": -1}, "max-deletes: the limit"),
+        ({"max-deletes": "101%"}, "max-deletes: the limit"),
+        ({"schema": {"$ref": "a"}}, "$.schema"),
+        ({"exclude": ["!manual"]}, "without ./ or !"),
+        ({"files": ["*.csv"]}, "expected a map below files"),
+        ({"files": {"!a": {}}}, "start with ! or #"),
+        ({"files": {"*": {"lists": "numbered"}}}, "unknown field `lists`"),
+        ({"files": {"*a*b*c*": {}}}, "at most 3 wildcards"),
+        ({"files": {"flag.csv": SHEET}}, "files 'flag.csv' selects nothing"),
+        ({"files": {"web.yml": {"value-field": "a"}}}, "needs --key-template"),
+        ({"documents": ["prd"]}, "no document is for the profile prd"),
+        ({"files": {"web.yml": {"documents": ["prd"]}}}, "no document is for the profile prd"),
+        ({"ignore": ["/web.yml"]}, "ignore: /web.yml matches no file"),
+        ({"ignore": ["config/base/a.yml"]}, "matches no file"),
+        ({"\x1b[2J\n::error::": 1}, "\\x1b[2J\\n::error::"),
+    ],
+)
+def test_wrong_options(options: dict, error: str) -> None:
+    define(**options)
+    assert error in refusal()
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"layers": ["base/web.yml"] * 98 + ["base", "prod"]},
+        {"max-deletes": 0},
+        {"max-deletes": "100%"},
+        {"files": {"optional:flag.csv": SHEET, "*.csv": SHEET}},
+        {"ignore": ["local.yml", "/base/absent.yml", "/staging/web.yml"]},
+    ],
+)
+def test_right_options(options: dict) -> None:
+    define(**options)
+    assert keys()["web/port"] == "443"
+
+
+@pytest.mark.parametrize(
+    ("name", "own", "same", "other"),
+    [
+        ("prefix", "/p/", "/p", "/"),
+        ("prefix", "/p/", b"/p/", "/p/q/"),
+        ("prefix", "/p2", "/p2/", "/p"),
+        ("override", True, True, False),
+        ("schema", "s.yml", "./config/s.yml", "other/a.yml"),
+        ("schema", "s.yml", Path("config/s.yml"), {}),
+    ],
+)
+def test_an_argument_must_agree(name: str, own: object, same: object, other: object) -> None:
+    write_files("config", {"s.yml": "required: [web]"})
+    define(**{name: own})
+    assert pipeline.validate(Environment("p", "config"), **{name: same}).keys == 1
+    with pytest.raises(OptionError, match=r"contradicts config/\.kvnode\.yml"):
+        pipeline.validate(Environment("p", "config"), **{name: other})
+
+
+@pytest.mark.parametrize("own", [{"encoding": "cp1252"}, {"files": {"*": {"encoding": "cp1252"}}}])
+def test_an_option_of_files_must_agree(own: dict) -> None:
+    define(**own)
+    assert keys(Environment("p", "config", encoding="cp1252"))
+    assert "encoding is set differently" in refusal(encoding="utf-8")
+
+
+def test_the_file_cannot_restore_what_the_caller_ignores() -> None:
+    write_files("config", {"prod/local.yml": "a: 1", "prod/.kvnode.yml": "ignore: ['!local.yml']"})
+    define(ignore=["!local.yml"])
+    assert "local/a" in keys()
+    assert "local/a" not in keys(Environment("p", "config", ignore="local.yml"))
+
+
+def test_patterns_start_at_the_directory_of_their_file() -> None:
+    sheet = "flag,enabled\n{},true\n"
+    write_files(
+        "config",
+        {
+            "base/notes.txt": "",
+            "base/sheets/a.csv": sheet.format("a"),
+            "prod/b.csv": sheet.format("b"),
+            "prod/.kvnode.yml": "files: {/b.csv: {key-template: 'own/{flag}'}}",
+        },
+    )
+    top = {"ignore": ["/base/notes.txt"], "files": {"*.csv": SHEET}}
+    define(top, files={"/base/sheets/": {"key-template": "sheets/{flag}"}})
+    assert keys() == {"sheets/a": "true", "own/b": "true", "web/port": "443"}
+
+
+def test_an_environment_replaces_the_options_at_the_top() -> None:
+    write_files("config", {"base/a.yml": "b: [c]", "base/.kvnode.yml": "exclude: [z]"})
+    define({"lists": "json", "exclude": ["x"]}, lists="numbered", exclude=["y"])
+    assert keys()["a/b/0"] == "c"
+    assert Environment("p", "config").exclude == ["x", "y", "z"]
+
+
+def test_options_between_the_directory_and_a_layer_are_refused() -> None:
+    write_files("config", {"envs/p/a.yml": "a: 1", "envs/.kvnode.yml": "exclude: [a]"})
+    define(layers=["envs/p"])
+    assert "these options would not be used" in refusal()
+
+
+def test_a_sheet_beside_json_needs_no_environment() -> None:
+    options = {"files": {"flags.csv": SHEET}}
+    write_files("config/base", {"flags.csv": "flag,enabled\na,1\n", "db.json": '{"pool": 5}'})
+    write_files("config/base", {".kvnode.yml": json.dumps(options)})
+    assert keys(Files("config/base")) == {"db/pool": "5", "flags/a": "1", "web/port": "80"}
+    assert keys(Files("config/base/flags.csv")) == {"flags/a": "1"}
+    assert keys(Files("config/base/db.json")) == {"pool": "5"}
+
+    def schema(kind: str) -> dict:
+        return {"properties": {"flags": {"additionalProperties": {"type": kind}}}}
+
+    pipeline.validate("config/base", schema=schema("string"))
+    with pytest.raises(SourceError, match="flags/a does not match"):
+        pipeline.validate("config/base", schema=schema("integer"))
