@@ -96,8 +96,11 @@ def _environment(name: str, node: Node, shared: Options) -> tuple[Publication, O
         raise OptionError("a name consists of letters, digits, _, . and -")
     entries = _entries(node, "an environment")
     names = Publication.__struct_encode_fields__
-    values = _values({name: entries.pop(name) for name in names if name in entries})
+    values = _values({option: entries.pop(option) for option in names if option in entries})
     own = _options(entries, also_known=names)
+    for option, value in values.items():
+        if value is None:  # a template may have left it blank, and then it would check nothing
+            raise OptionError(f"{option} has no value; give one, or remove the line")
     publication = convert(values, Publication)
     if publication.max_deletes is not None:
         try:

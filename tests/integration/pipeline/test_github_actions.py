@@ -29,7 +29,7 @@ pip() { :; }
 gh() {
   case "$*" in
     "pr comment 7 --body-file "*) cp "$5" "$HUB/comment" ;;
-    "api repos/production/config/commits/merged/pulls "*) echo reviewed ;;
+    "api repos/shop/config/commits/merged/pulls "*) echo reviewed ;;
     "run list "*" --commit reviewed "*) echo 42 ;;
     "run download 42 --name "*) cp "$HUB/$5"/* "$7" ;;
     *) return 1 ;;

@@ -147,7 +147,7 @@ def list_files(files: Files, options: ReadOptions, root: Root | None = None) -> 
     for each in {shape, *(file.shape for file in found)}:
         each.check()
     if files.format == "files":
-        found = [file._replace(name=file.name or _named(file.path)) for file in found]
+        found = [file._replace(name=_key_name(file)) for file in found]
 
     problems = [*dict.fromkeys(finder.problems), *_mistaken_patterns(folders)]
     if root and top:
@@ -177,8 +177,9 @@ def _files_at(
     return [Found(path, "", shape=folder.shape_of(shape, name))]
 
 
-def _named(path: str) -> str:
-    return "" if path == STDIN else os.path.basename(path)
+def _key_name(file: Found) -> str:
+    """With the format `files`, a file that is named by itself needs a name too."""
+    return "" if file.path == STDIN else file.name or os.path.basename(file.path)
 
 
 def _path_below(directory: str, folder: str) -> str:
@@ -210,9 +211,7 @@ def _patterns_for_a_layer(directory: str, top: _Folder, files: list[Found]) -> I
     """An environment's `ignore: [/secret.yml]` would not match base/secret.yml, as was meant."""
     unused = [pattern for pattern in top.options.ignore if not top.rules.has_used(pattern)]
     patterns = PathPatterns([pattern for pattern in unused if is_required(pattern)], "ignore")
-    meant = {
-        pattern: file for file in files for pattern in patterns.matching_at_or_above(file.name)
-    }
+    meant = {pattern for file in files for pattern in patterns.matching_at_or_above(file.name)}
     for pattern in unused:
         if pattern in meant or _is_mistaken(pattern, directory):
             reason = (
