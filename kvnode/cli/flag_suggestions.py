@@ -62,7 +62,7 @@ _OTHER_FORMS = (
     ("import", "if-revision save out", _PLANS),
     ("diff", "plan save-plan", _PLANS),
     ("diff", "o out output", "--write-out FORMAT chooses the format, and --save FILE saves a plan"),
-    ("export", "json yaml env", "choose with --format, as in --format json"),
+    ("export", "json yaml", "choose with --format, as in --format json"),
     (
         "diff",
         "to until",

@@ -217,7 +217,7 @@ def import_command(args: Args) -> int:
     kvnode import base/ envs/production/ --override --prefix /production/
 
     # Store a sheet, with one key for each row
-    kvnode import flags.csv --prefix /flags/ --key-template '{flag}' --value-field enabled
+    kvnode import flags.csv --prefix /ui/ --key-template '{flag}' --value-field on
 
     # Publish a plan from `kvnode diff --save`
     kvnode import --plan shop.plan
