@@ -167,6 +167,32 @@ class AppliedError(PeerError):
         return cls(int(revision), branch == "held" if branch else None)
 
 
+class PartialBatchError(KvnodeError):
+    """`put_batch` has split its input, and has stopped partway. `__cause__` is what stopped it.
+
+    `stored` has the positions of the pairs that were written, counted from 0, as a list of ranges.
+    `unknown` has those that may have been written, or may still be. No other pair was written.
+    """
+
+    def __init__(self, reason: str, stored: list[range], unknown: list[range]) -> None:
+        self.stored = stored
+        self.unknown = unknown
+        super().__init__(
+            f"put_batch has stopped partway. Stored: {_positions(stored)}. "
+            f"Unknown: {_positions(unknown)}. Not stored: all other pairs. The cause: {reason}"
+        )
+
+
+class UncertainBatchError(PartialBatchError, UncertainError):
+    """A PartialBatchError whose `unknown` is not empty."""
+
+
+def _positions(ranges: list[range], shown_max: int = 5) -> str:
+    shown = ", ".join(f"{one.start:,} to {one.stop - 1:,}" for one in ranges[:shown_max])
+    more = f" and {len(ranges) - shown_max:,} more ranges" if len(ranges) > shown_max else ""
+    return f"positions {shown}{more}" if ranges else "none"
+
+
 class StoreReplacedError(PeerError):
     """The endpoints now serve another cluster, or an older state. Read the keys again."""
 

@@ -125,13 +125,17 @@ def _with_attribute(attribute: str, expected: str) -> Check:
     return check
 
 
+def _iterable(value: Any) -> Iterable[Any]:
+    if isinstance(value, (str, bytes, bytearray, Mapping)) or not isinstance(value, Iterable):
+        raise wrong_type("a list or another iterable of items", value)
+    return value
+
+
 def _list_of(check_item: Check) -> Check:
     """The check consumes an iterator, so that the caller's generator runs in its own thread."""
 
     def check(value: Any) -> list[Any]:
-        if isinstance(value, (str, bytes, bytearray, Mapping)) or not isinstance(value, Iterable):
-            raise wrong_type("a list or another iterable of items", value)
-        items = list(value)
+        items = list(_iterable(value))
         try:
             return list(map(check_item, items))
         except WrongTypeError as error:
@@ -140,14 +144,9 @@ def _list_of(check_item: Check) -> Check:
     return check
 
 
-def _pair(value: Any) -> tuple[bytes, bytes]:
-    if not isinstance(value, (tuple, list)) or len(value) != 2:
-        raise wrong_type("a (key, value) pair", value)
-    return as_bytes(value[0]), as_bytes(value[1])
-
-
 def _pairs(value: Any) -> Any:
-    return _list_of(_pair)(value.items() if isinstance(value, Mapping) else value)
+    """The pairs may not fit into memory, so each is checked when it is read."""
+    return value.items() if isinstance(value, Mapping) else _iterable(value)
 
 
 def _mapping(value: Any, check_item: Check = as_bytes) -> dict[bytes, Any]:
@@ -186,6 +185,7 @@ CHECKS: dict[str, Check] = {
     "bytes": _bytes,
     "Data": as_bytes,
     "Kind": _kind,
+    "Progress": _plain_function,
     "SupportsInt": lease_id,
     "Guard": _with_attribute("condition", "a lock or a leadership"),
     "Credentials": _credentials,

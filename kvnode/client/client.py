@@ -17,14 +17,24 @@ from typing import TYPE_CHECKING
 
 from kvnode._core.client.forks import current_process
 from kvnode.base.errors import CallerError
+from kvnode.base.progress import Progress, no_progress
 from kvnode.client.arguments import argument_checker, public
 from kvnode.client.async_client import TIMEOUT_SECONDS, AsyncClient
 from kvnode.client.concurrency.loop_thread import BackgroundLoop
 from kvnode.client.concurrency.threads import in_thread
+from kvnode.client.operations.split_batch import write_pairs
 from kvnode.client.shared_docstrings import same_help
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
+    from collections.abc import (
+        AsyncIterator,
+        Callable,
+        Coroutine,
+        Iterable,
+        Iterator,
+        Mapping,
+        Sequence,
+    )
     from os import PathLike
     from typing import Any, Concatenate, NoReturn, Self
 
@@ -41,6 +51,7 @@ if TYPE_CHECKING:
     from kvnode.client.credentials import Credentials, Token
     from kvnode.client.messages import Data
     from kvnode.client.recipes.health_checks import Probe
+    from kvnode.client.results import BatchResult
 
 
 @cache
@@ -267,6 +278,18 @@ class Client:
                 transaction._commit()
                 return result
 
+    @same_help(AsyncClient.put_batch)
+    def put_batch(
+        self,
+        pairs: Mapping[Any, Any] | Iterable[tuple[Data, Data]],
+        *,
+        one_revision: bool = False,
+        timeout: float | None = None,
+        progress: Progress = no_progress,
+    ) -> BatchResult:
+        send = partial(self._async._call, timeout=timeout)
+        return self._background.run_here(partial(write_pairs, pairs, one_revision, progress, send))
+
     # --- single requests: see operations/ ---------------------------------------------------------
 
     call = _blocking(AsyncClient.call)
@@ -278,7 +301,6 @@ class Client:
     delete = _blocking(AsyncClient.delete)
     txn = _blocking(AsyncClient.txn)
     compact = _blocking(AsyncClient.compact)
-    put_batch = _blocking(AsyncClient.put_batch)
     txn_batch = _blocking(AsyncClient.txn_batch)
     publish = _blocking(AsyncClient.publish)
     supports_metadata = _blocking(AsyncClient.supports_metadata)

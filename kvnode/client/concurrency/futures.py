@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Any, Final
 
 NEVER = inf
 """A time on the loop's clock that is never reached."""
+OnLoop = Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]]
+"""Calls a function on the client's loop, and awaits its result there."""
 
 # The parts of an item in the queue. Every call makes one, and a NamedTuple is slower to make.
 _DEADLINE: Final = 0

@@ -19,7 +19,7 @@ import os
 import warnings
 import weakref
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import count
@@ -30,6 +30,7 @@ from typing import Any, BinaryIO
 from kvnode._core.client.forks import current_process
 from kvnode.base.errors import CallerError, UncertainError
 from kvnode.client.concurrency import threads
+from kvnode.client.concurrency.futures import OnLoop
 from kvnode.client.concurrency.threads import Job
 from kvnode.client.links.link import CLOSED
 
@@ -234,6 +235,21 @@ class BackgroundLoop:
                 if undo is not None:
                     abandoned._wait()
             raise
+
+    def run_here[T](self, job: Callable[[OnLoop], Coroutine[Any, Any, T]]) -> T:
+        """Runs a coroutine in the caller's thread. It may await only the OnLoop that it is given.
+
+        That function blocks instead of suspending, so the coroutine ends in its first step.
+        """
+
+        async def on_loop(work: Callable[[], Awaitable[Any]]) -> Any:
+            return self.run(work)
+
+        try:
+            job(on_loop).send(None)
+        except StopIteration as end:
+            return end.value  # type: ignore[no-any-return]
+        raise AssertionError("the coroutine has suspended outside a loop")
 
     def run_unless_closed(self, work: Callable[[], Awaitable[object]]) -> None:
         """Like `run`, for cleaning up, which closing the client makes unnecessary."""

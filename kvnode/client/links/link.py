@@ -24,6 +24,7 @@ from kvnode.base.errors import (
     AppliedError,
     CallerError,
     PeerError,
+    RequestError,
     UnavailableError,
     UncertainError,
 )
@@ -64,6 +65,10 @@ class ConnectionLost(PeerError):
         self.code = code
         self.in_doubt = in_doubt
         super().__init__(text)
+
+
+class CreditExceeded(RequestError):
+    """A request was not sent, because the member allows a client fewer bytes than it has."""
 
 
 def uncertain_if(in_doubt: bool, error: Exception) -> Exception:

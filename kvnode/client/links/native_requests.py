@@ -39,7 +39,7 @@ from kvnode.base.errors import (
 )
 from kvnode.base.wire.protocol import State
 from kvnode.client.concurrency.futures import NEVER, reject
-from kvnode.client.links.link import IN_DOUBT, uncertain_if
+from kvnode.client.links.link import IN_DOUBT, CreditExceeded, uncertain_if
 from kvnode.client.links.native_session import NO_SEQUENCE, NO_SESSION, Session
 from kvnode.client.results import TxnResult
 from kvnode.net import native
@@ -312,7 +312,7 @@ class OpenRequests:
 
     def _fail_too_large(self, request: NativeRequest) -> None:
         text = f"{len(request.body)} bytes, this connection's credit is {self._credit_bytes} bytes"
-        error = RequestError(Code.REQUEST_TOO_LARGE, text)
+        error = CreditExceeded(Code.REQUEST_TOO_LARGE, text)
         self.fail(request, uncertain_if(request.in_doubt, error))
 
     def abandon(self, request: NativeRequest) -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, SupportsInt
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, is_too_large
+from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When
 from kvnode.base.versions import FORMAT_METADATA
 from kvnode.base.wire import protos
@@ -15,6 +17,7 @@ from kvnode.client.arguments import public
 from kvnode.client.messages import Condition, Data, Operation, RangeGuard, as_bytes, key_range
 from kvnode.client.operations.sender import RequestSender
 from kvnode.client.operations.single_write import Guard, PutFields, SingleWrite
+from kvnode.client.operations.split_batch import write_pairs
 from kvnode.client.reads.revision_lookup import times_unknown
 from kvnode.client.reads.store_identity import format_in_force
 from kvnode.client.results import (
@@ -258,19 +261,35 @@ class KeyOperations(RequestSender):
         *,
         one_revision: bool = False,
         timeout: float | None = None,
+        progress: Progress = no_progress,
     ) -> BatchResult:
-        """Writes many keys in one request and one Raft log entry. Needs a tcp:// endpoint.
+        """Writes any number of keys, in bounded memory. Needs a tcp:// endpoint.
 
-        Each put gets its own revision. Refused puts are listed in `refused`; the rest are applied.
-        But a put above the node's --max-request-bytes fails the whole call with REQUEST_TOO_LARGE.
+        Each put gets its own revision. Refused puts are listed in `refused`, by their positions in
+        the input, and the rest are applied. A repeated key ends with its last value.
 
-        pairs: a mapping of keys to values, or (key, value) tuples. Both are bytes or str.
-        one_revision: write all keys in one revision, or none of them. The keys must be unique.
-            This also works on kvnode's http:// and https:// endpoints.
+        Up to 100,000 pairs and 16 MiB are one request and one Raft log entry, unless the node has
+        too little memory for that. Longer input is split, and several requests are in flight. Its
+        revisions need not follow the order of the input, and other writes may lie between them.
+
+        pairs: a mapping of keys to values, or any iterable of (key, value). Both are bytes or str.
+        one_revision: write all keys in one revision, or none of them. The keys must be unique, and
+            at most 100,000 and 32 MiB. This also works on kvnode's http:// and https:// endpoints.
+        timeout: how many seconds each request may take, with retries. It does not limit the whole
+            call, or the reading of `pairs`. None uses the client's timeout.
+        progress: called with "writing", the number of pairs done, and their total or None. After a
+            success, the last call has the total twice.
+
+        Errors: PartialBatchError if split input stops partway, whatever the cause. It says which
+        pairs are stored and which are unknown, and so does a note on a KeyboardInterrupt. For one
+        request, UncertainError if it may have been executed, and AppliedError if it was, but its
+        response is lost. After any other error, nothing was changed: RequestError if the server
+        refuses, UnavailableError if no member responds in time, TypeError or ValueError for a bad
+        argument. A pair of a wrong type, or above the node's --max-request-bytes, stops the call,
+        and the error names its position.
         """
-        kind = Kind.PUBLISH if one_revision else Kind.PUT_BATCH
-        puts = list(pairs)  # `public` has converted a mapping to pairs
-        return await self._write_batch(kind, messages.put_batch(puts), len(puts), timeout)
+        send = partial(self._call, timeout=timeout)
+        return await write_pairs(pairs, one_revision, progress, send, lambda work: work())
 
     async def txn_batch(
         self, txns: Iterable[bytes], *, timeout: float | None = None
@@ -322,7 +341,15 @@ class KeyOperations(RequestSender):
             and not await self.supports_metadata(timeout=timeout)
         ):
             raise RequestError(Code.NEEDS_UPGRADE)
-        return await self._write_batch(Kind.PUBLISH, body, len(puts), timeout)
+        try:
+            return BatchResult.decode(await self._call(Kind.PUBLISH, body, timeout))
+        except RequestError as error:
+            if is_too_large(error) and len(puts) > 1:
+                error.args = (
+                    f"{error}; `kvnode.pipeline.plan(client, pairs).apply(atomic=False)` writes "
+                    "any number of keys, in several revisions",
+                )
+            raise
 
     async def supports_metadata(self, *, timeout: float | None = None) -> bool:
         """Returns whether the store can keep the `metadata` of `publish`.
@@ -359,19 +386,6 @@ class KeyOperations(RequestSender):
             self._link, key, range_end, start, stamps, metadata, self._timeout
         ):
             yield events
-
-    async def _write_batch(
-        self, kind: Kind, body: bytes, put_count: int, timeout: float | None
-    ) -> BatchResult:
-        try:
-            return BatchResult.decode(await self._call(kind, body, timeout))
-        except RequestError as error:
-            if is_too_large(error) and put_count > 1:
-                error.args = (
-                    f"{error}; `kvnode.pipeline.plan(client, pairs).apply(atomic=False)` writes "
-                    "any number of keys, in several revisions",
-                )
-            raise
 
     def _single_write(self, guard: Guard | None, timeout: float | None) -> SingleWrite:
         return SingleWrite(self._link, self._timeout if timeout is None else timeout, guard)

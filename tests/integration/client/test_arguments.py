@@ -161,3 +161,8 @@ def test_a_lease_must_be_open(url: str) -> None:
 def test_an_iterator_is_read_in_the_callers_thread(node: Node) -> None:
     with Client(node.endpoint) as client, closing(sqlite3.connect(":memory:")) as database:
         assert client.put_batch(database.execute("SELECT 'a', '1'")).applied == 1
+        numbers = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300000)"
+        rows = database.execute(f"{numbers} SELECT 'row/' || (i % 250000), i || '' FROM n")
+        result = client.put_batch(rows, timeout=60)
+        assert (result.applied, result.refused) == (300_000, [])
+        assert client.get("row/7").value == b"250007"

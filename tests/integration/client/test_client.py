@@ -8,6 +8,7 @@ import kvnode
 from kvnode import Credentials
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, RequestError
+from kvnode.base.limits import MIB
 from kvnode.base.versions import ETCD_VERSION
 from kvnode.client import messages
 from kvnode.client.client import Client
@@ -77,6 +78,21 @@ def test_batches(client: Client) -> None:
     assert [(r.index, r.code) for r in refused.refused] == [(1, Code.EMPTY_KEY)]
     txn = messages.txn_request(success=[messages.op_put(messages.put_request(b"t"))])
     assert client.txn_batch([txn, txn]).applied == 2
+
+
+@pytest.mark.parametrize("url", ["tcp"], indirect=True)
+def test_a_batch_is_one_request_up_to_the_nodes_limit(client: Client) -> None:
+    def requests(last_bytes: int) -> int:
+        pairs = [(bytes([65 + n]), bytes(MIB if n < 15 else last_bytes)) for n in range(16)]
+        calls = []
+        assert client.put_batch(pairs, progress=lambda *call: calls.append(call)).applied == 16
+        return len(calls) - 1
+
+    fitting = MIB - 16 * 11  # the encoding of each pair adds 11 bytes to its value
+    assert (requests(fitting), requests(fitting + 1)) == (1, 16)
+    with pytest.raises(RequestError, match="position 1,"):
+        client.put_batch([("small", ""), ("large", bytes(2 * MIB))], one_revision=True)
+    assert client.get("small") is None
 
 
 def test_status_compact_defragment(client: Client) -> None:

@@ -48,8 +48,6 @@ def test_a_table_is_planned_and_pruned(store: StoreUnderTest) -> None:
 def test_batches_take_a_mapping_and_name_the_call_for_more(store: StoreUnderTest) -> None:
     assert store.client.put_batch({"ab": "1", b"cd": b"2"})
     with pytest.raises(RequestError, match=r"pipeline.plan.*atomic=False"):
-        store.client.put_batch(dict.fromkeys(map(str, range(41)), bytes(MIB)))
-    with pytest.raises(RequestError, match=r"pipeline.plan.*atomic=False"):
         store.client.publish(dict.fromkeys(map(str, range(PUBLISH_CHANGES_MAX + 1)), ""))
     with pytest.raises(RequestError, match="too large") as raised:
         store.client.publish({"a": bytes(2 * MIB)})
