@@ -2,6 +2,8 @@
 
 Each row is the median of several runs against one node. The node's own time is left out, because
 both sides write the same keys. `--growth` instead compares a source with one of ten times its size.
+
+FRAME_ROWS compare plans with `put_batch`, for a data frame and for files with the same rows.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ ROWS = {
     **{f"import-{name}": name for name in ("yaml", "csv", "toml", "env", "properties")},
 }
 """The source of each row. A row's name starts with its command."""
+FRAME_ROWS = ("frame", "frame-next-day", "table-parquet", "table-csv")
 # A process inherits its parent's peak memory, so its parent must be small.
 _LAUNCHER = """
 import os, sys
@@ -105,15 +108,48 @@ class Trial:
             sys.exit(f"{self._source.name} gave {written:,} keys instead of {self._key_count:,}.")
 
 
+class FrameTrial:
+    """A data frame, and the ways to load it. See `frames`."""
+
+    _numbers = count()
+
+    def __init__(self, row: str, seed: int, parent: Path, endpoint: str, key_count: int) -> None:
+        self._row = row
+        self._endpoint = endpoint
+        self._arguments = str(key_count), str(seed), endpoint
+        self._path = Path(tempfile.mkdtemp(dir=parent), row.replace("-", "."))
+        if row.startswith("table-"):
+            self._run_way("save", str(self._path))
+
+    def run_script(self) -> Cost:
+        return self._run_way("put_batch", self._new_prefix())
+
+    def run_kvnode(self) -> Cost:
+        prefix = self._new_prefix()
+        if self._row.startswith("table-"):
+            flags = [f"--endpoints={self._endpoint}", f"--prefix={prefix}", "--key-template={sku}"]
+            return run("-m", "kvnode", "import", self._path, *flags, "--prune", "--no-atomic")
+        cost = self._run_way("plan", prefix)
+        return self._run_way("next-day", prefix) if self._row == "frame-next-day" else cost
+
+    def _new_prefix(self) -> str:
+        return f"/frame{next(self._numbers)}/"
+
+    def _run_way(self, way: str, target: str) -> Cost:
+        command = [sys.executable, "-m", "bench.imports.frames", way, *self._arguments, target]
+        return Cost(*map(float, subprocess.check_output(command).split()))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("rows", nargs="*", default=[*ROWS], help=", ".join(ROWS))
-    parser.add_argument("--keys", type=int, default=100_000, help="a multiple of 200")
+    rows = [*ROWS, *FRAME_ROWS]
+    parser.add_argument("rows", nargs="*", default=rows, help=", ".join(rows))
+    parser.add_argument("--keys", type=int, help="a multiple of 200; 100000, or 1000000 in a frame")
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--growth", action="store_true", help="compare with a tenth of the keys")
     options = parser.parse_args()
-    if unknown := set(options.rows) - set(ROWS):
+    if unknown := set(options.rows) - set(rows):
         parser.error(f"no such row: {', '.join(sorted(unknown))}")
     baseline = "a tenth" if options.growth else "script"
     print(f"{'':18}{baseline:>18}{'kvnode':>18}{'time':>8}{'memory':>8}")
@@ -121,11 +157,13 @@ def main() -> None:
         with tempfile.TemporaryDirectory() as folder:
             node = Node(Path(folder, "data"))
             with node:
-                sized = partial(Trial, row, options.seed, Path(folder), node.endpoint)
-                trial = sized(options.keys)
+                kind = FrameTrial if row in FRAME_ROWS else Trial
+                key_count = options.keys or (1_000_000 if row in FRAME_ROWS else 100_000)
+                sized = partial(kind, row, options.seed, Path(folder), node.endpoint)
+                trial = sized(key_count)
                 run_baseline = trial.run_script
                 if options.growth:
-                    run_baseline = sized(options.keys // 10).run_kvnode
+                    run_baseline = sized(key_count // 10).run_kvnode
                 pairs = [(run_baseline(), trial.run_kvnode()) for _ in range(options.runs)]
         base, ours = (median_of([*costs]) for costs in zip(*pairs, strict=True))
         print(

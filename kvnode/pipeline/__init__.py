@@ -16,7 +16,8 @@ The modules beside them are what these folders share:
 
     store_reader, recorded_past    read one revision of a store, or of a backup archive
     changes, keys, stamp_text      changes and their counts; rules for keys; times and authors
-    spool, private_file            temporary files that bound the memory; output files
+    spool, sorter, sorted_runs     hold and sort more items than fit into memory
+    private_file                   output files
     errors, argument_names         what a caller is told
     selection, prefix_counts       an option that selects nothing is an error
     warning_lines                  one line for each kind of remark
@@ -55,6 +56,7 @@ from kvnode.pipeline.reports.history import (
     history,
     history_values,
 )
+from kvnode.pipeline.source.arrow_table import Table
 from kvnode.pipeline.source.environments import Environment, environment_names
 from kvnode.pipeline.source.kinds import Store, Validated, validate
 from kvnode.pipeline.source.options import Files
@@ -78,6 +80,7 @@ __all__ = [
     "SourceError",
     "Store",
     "Summary",
+    "Table",
     "UnknownOutcomeError",
     "Usage",
     "Validated",

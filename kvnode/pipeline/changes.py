@@ -7,6 +7,7 @@ differences.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Literal
 
 import msgspec
@@ -113,10 +114,13 @@ class Result(Summary):
 def count_changes(summary: Summary, changes: list[Change]) -> None:
     """Adds changes to a summary."""
     replaced = [change for change in changes if change.previous is not None]
-    deleted = len([change for change in replaced if change.value is None])
+    deleted = [change for change in replaced if change.value is None]
     summary.added += len(changes) - len(replaced)
-    summary.changed += len(replaced) - deleted
-    summary.deleted += deleted
+    summary.changed += len(replaced) - len(deleted)
+    summary.deleted += len(deleted)
+    if len(changes) > FIRST_KEYS_MAX:  # no others can be among the first keys
+        written = (change for change in changes if change.value is not None)
+        changes = [*deleted[:FIRST_KEYS_MAX], *islice(written, FIRST_KEYS_MAX + 1)]
     summary.first_keys += [(change.action, change.key) for change in changes]
     summary.first_keys = shorten_keys(summary.first_keys, FIRST_KEYS_MAX)
 

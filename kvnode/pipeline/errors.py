@@ -12,8 +12,7 @@ from kvnode.base.text.times import When
 from kvnode.client.arguments import when
 from kvnode.pipeline.argument_names import with_argument_names
 
-FRAME_TO_JSONL = '`frame.to_json("rows.jsonl", orient="records", lines=True, date_format="iso")`'
-NAN_ADVICE = f"write null for a missing number, as pandas does with {FRAME_TO_JSONL}"
+NAN_ADVICE = "write null for a missing number"
 _NAME_CHARACTERS_MAX = 250
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import os
 import weakref
-from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from operator import attrgetter
@@ -22,6 +21,7 @@ from kvnode.base.files.folders import temporary_folder
 from kvnode.base.limits import PIPELINE_PAGE_BYTES, PIPELINE_SPOOL_BYTES
 
 key_of = attrgetter("key")
+_ARRAY_32 = b"\xdd"  # starts an array of MessagePack, and is followed by its length
 
 
 class Spool[T]:
@@ -37,9 +37,8 @@ class Spool[T]:
         self._page_items = 1000  # follows the sizes that were seen last
         weakref.finalize(self, self._file.close)
 
-    def extend(self, items: list[T]) -> slice:
-        """Appends items, and returns which pages hold them."""
-        first = len(self._pages)
+    def extend(self, items: list[T]) -> None:
+        """Appends items."""
         start = 0
         while start < len(items):
             rest = len(items) - start
@@ -50,12 +49,17 @@ class Spool[T]:
             self._page_items = max(1, len(page) * PIPELINE_PAGE_BYTES // len(data))
             # A page that is too large is encoded again, with the smaller count from above.
             if len(data) <= 2 * PIPELINE_PAGE_BYTES or len(page) == 1:
-                offset = self._file.seek(0, os.SEEK_END)
-                self._pages.append((offset, len(data)))
-                self._file.write(data)
+                self._append_page(data, len(page))
                 start += len(page)
-        self.item_count += len(items)
-        return slice(first, len(self._pages))
+
+    def append_encoded(self, items: bytes, count: int) -> None:
+        """Appends one page, from the concatenated MessagePack of `count` items."""
+        self._append_page(_ARRAY_32 + count.to_bytes(4) + items, count)
+
+    def _append_page(self, data: bytes, count: int) -> None:
+        self._pages.append((self._file.seek(0, os.SEEK_END), len(data)))
+        self._file.write(data)
+        self.item_count += count
 
     def fill(self, items: Iterable[T], size_of: Callable[[T], int]) -> None:
         """Appends items that may not fit into memory together. `size_of` counts an item's bytes."""
@@ -76,20 +80,3 @@ class Spool[T]:
 
     def __iter__(self) -> Iterator[T]:
         return chain.from_iterable(self.pages())
-
-
-def merge_runs[T](runs: list[Iterator[list[T]]]) -> Iterator[list[T]]:
-    """Cuts sorted runs of unique keys into batches. A batch has smaller keys than the next one.
-
-    Unlike heapq.merge, it moves slices, so that no Python code runs for each record.
-    """
-    pages = [next(run, []) for run in runs]
-    while any(pages):
-        # Unread pages have only keys above this one. The caller sorts each batch.
-        last_key = min(key_of(page[-1]) for page in pages if page)
-        batch: list[T] = []
-        for number, page in enumerate(pages):
-            cut = bisect_right(page, last_key, key=key_of)
-            batch += page[:cut]
-            pages[number] = page[cut:] or next(runs[number], [])
-        yield batch

@@ -32,6 +32,7 @@ CONSTRUCTED = {
     "Files",
     "RangeGuard",
     "Store",
+    "Table",
     "Target",
 }
 """The classes whose constructors are public. Programs get the other objects from calls."""

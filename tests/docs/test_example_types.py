@@ -51,7 +51,6 @@ def test_the_examples_pass_pyright(tmp_path: Path) -> None:
     problems = {
         f"{Path(found['file']).name}:{found['range']['start']['line'] + 1}": found["message"]
         for found in json.loads(done.stdout)["generalDiagnostics"]
-        if not found["message"].startswith('Import "pandas"')  # the reader installs it
     }
     assert '"guard"' in problems.pop("guards.py:6")
     assert not problems, "\n".join(map(": ".join, problems.items()))

@@ -39,6 +39,7 @@ cdef extern from "Python.h":
     int Py_tp_descr_set
     bint PyGC_Disable()
     bint PyGC_Enable()
+    void PyObject_GC_UnTrack(void *target)
 
 cdef enum:
     FIELDS_MAX = 16
@@ -221,6 +222,8 @@ cdef class ResultDecoder:
         # Keys in a list share stamps. There is nothing to do until the first key that has one.
         if self.stamp_at >= 0 and stamps is not None and (stamps or seen[self.stamp_at] != NULL):
             share_stamp(result, stamps)
+        if self.stamp_at >= 0:
+            PyObject_GC_UnTrack(<void *> result)  # keys come in thousands, and are in no cycle
         return result
 
     cdef object number(self, int at, uint64_t value):

@@ -141,7 +141,7 @@ EXACT = switch("exact", "Values are JSON and names are escaped, so that the data
 FILE_FLAGS = (
     Flag(
         "format",
-        "jsonl, csv, yaml, json, toml, ini, env, properties, files, consul or etcdctl"
+        "jsonl, csv, parquet, yaml, json, toml, ini, env, properties, files, consul or etcdctl"
         "  [by extension and content]",
         default=None,
         metavar="WORD",

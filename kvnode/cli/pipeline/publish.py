@@ -241,7 +241,8 @@ def import_command(args: Args) -> int:
     """
     with open_cluster(args) as (client, display):
         if args.plan is None:
-            plan = _plan_import(args, client, display)
+            is_atomic_write = not (args.no_atomic or args.dry_run)
+            plan = _plan_import(args, client, display, check_atomic=is_atomic_write)
         else:
             plan = _load_plan(args, client, display)
         if args.rejects is not None and not args.dry_run:
@@ -252,7 +253,11 @@ def import_command(args: Args) -> int:
 
 
 def _plan_import(
-    args: Args, client: Client | RecordedPast, display: Display, revision: When = 0
+    args: Args,
+    client: Client | RecordedPast,
+    display: Display,
+    revision: When = 0,
+    check_atomic: bool = False,
 ) -> Plan:
     from kvnode import pipeline
     from kvnode.pipeline.selection import nothing_selected
@@ -289,6 +294,7 @@ def _plan_import(
                 skip_invalid=args.on_error == "skip",
                 max_record_bytes=args.max_record_bytes,
                 revision=revision,
+                check_atomic=check_atomic,
                 progress=display.progress,
             )
     display.remarks(plan)

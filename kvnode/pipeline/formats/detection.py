@@ -8,7 +8,7 @@ import re
 import msgspec
 
 SETTINGS = ("yaml", "json", "toml", "ini", "env", "properties")
-FORMATS = ("jsonl", "csv", *SETTINGS, "files", "consul", "etcdctl")
+FORMATS = ("jsonl", "csv", "parquet", *SETTINGS, "files", "consul", "etcdctl")
 EXTENSIONS = {
     ".jsonl": "jsonl",
     ".ndjson": "jsonl",
@@ -20,6 +20,8 @@ EXTENSIONS = {
     ".env": "env",
     ".properties": "properties",
 }
+PARQUET_START = rb"PAR1[\x15\x19\x26].*\0"
+"""It must not match a table whose first column is named PAR1."""
 _JSONL_START = re.compile(r'\s*\{[ \t]*"(key|value)(_b64)?"\s*:')
 _Fields = dict[str, msgspec.Raw]
 
@@ -36,6 +38,12 @@ def is_csv(path: str) -> bool:
     return without_gzip_suffix(path).lower().endswith((".csv", ".tsv"))
 
 
+def is_parquet(path: str, start: bytes = b"") -> bool:
+    """Returns whether a file is named as Parquet, or starts as such."""
+    is_named = path.lower().endswith((".parquet", ".parq", ".pq"))
+    return is_named or bool(re.match(PARQUET_START, start, re.DOTALL))
+
+
 def without_gzip_suffix(path: str) -> str:
     """Returns a.csv for a.csv.gz, and any other path as it is."""
     return path[:-3] if path[-3:].lower() == ".gz" else path
@@ -46,7 +54,8 @@ def is_read_in_folder(name: str, with_tables: bool) -> bool:
     if by_name(name):
         return True
     inner_format = by_name(without_gzip_suffix(name))
-    is_table = is_csv(name) or inner_format == "json"  # Spark names its JSONL part-0.json.gz
+    # Spark names its JSONL part-0.json.gz.
+    is_table = is_csv(name) or is_parquet(name) or inner_format == "json"
     return inner_format == "jsonl" or (with_tables and is_table)
 
 

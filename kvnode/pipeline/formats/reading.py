@@ -51,6 +51,14 @@ class Row(Struct, gc=False):
     metadata: bytes = b""
 
 
+class RowBlock(Struct):
+    """Neighbouring rows of a table, as columns. No name is empty."""
+
+    names: list[bytes]
+    values: list[bytes]
+    lines: range
+
+
 class Allowance:
     """Limits how far a source may expand: to a multiple of its size, plus a fixed number of bytes.
 

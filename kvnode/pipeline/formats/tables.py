@@ -1,7 +1,8 @@
 """Reads tables: CSV, JSONL with any fields, and JSON arrays of objects.
 
 A `KeyTemplate` builds each row's name. Its value is the row as compact JSON, or one of its fields.
-The fields of CSV are strings. JSON is never converted, so 1.10 keeps its digits.
+The fields of CSV are strings. JSON is never converted, so 1.10 keeps its digits. The columns of a
+`Partition` follow a row's own.
 """
 
 from __future__ import annotations
@@ -15,12 +16,19 @@ from itertools import count, repeat
 
 import msgspec
 
-from kvnode.client.recipes.key_codec import escape_name
 from kvnode.pipeline.formats import csv_rows
 from kvnode.pipeline.formats.csv_rows import key_in
 from kvnode.pipeline.formats.dumps import explain_error, locate_items
 from kvnode.pipeline.formats.key_template import KeyTemplate, describe_fields
 from kvnode.pipeline.formats.reading import PADDING, FormatError, Row, without_padding
+from kvnode.pipeline.formats.row_fields import (
+    Partition,
+    RowError,
+    field_value,
+    key_part,
+    lacking,
+    row_name,
+)
 
 _JSON_ERRORS = msgspec.DecodeError, RecursionError
 _RECENT_LINES_MAX = 100_000  # of one row, and the empty rows before it
@@ -31,12 +39,7 @@ _JOINED_ROWS = (
 
 _decode_row = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _decode_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
-_decode_string = msgspec.json.Decoder(str).decode
 _encode = msgspec.json.Encoder().encode
-
-
-class _RowError(Exception):
-    """A row is invalid. The message shows no value."""
 
 
 def is_one_object(text: str) -> bool:
@@ -56,10 +59,11 @@ def json_fields(text: str) -> list[str]:
 
 
 def read_csv(
-    start: str, lines: Iterable[str], template: KeyTemplate
+    start: str, lines: Iterable[str], template: KeyTemplate, partition: Partition
 ) -> Iterator[Row | FormatError]:
     """Reads all `lines`. `start` is a copy of the first ones. Errors: FormatError."""
-    first_line, _, delimiter, is_spaced = csv_rows.find_header(start, template.needed_fields)
+    own_fields = [field for field in template.needed_fields if field not in partition]
+    first_line, _, delimiter, is_spaced = csv_rows.find_header(start, own_fields)
     recent_lines: deque[str] = deque(maxlen=_RECENT_LINES_MAX)
     if template.value_field is not None:
         lines = _copied_to(recent_lines, lines)
@@ -68,11 +72,15 @@ def read_csv(
     if not cells:
         return
     header = [*map(csv_rows.name_in, cells)]
-    columns = _find_columns(header, line, template.needed_fields)
+    partition = lacking(partition, header)
+    names = [*header, *partition]
+    partition_cells = [value or "" for value in partition.values()]
+    columns = _find_columns(names, line, template.needed_fields)
     key_columns = columns[: len(template.fields)]
     unnamed = [column for column, name in enumerate(header) if not name]
     folded_header = [name.casefold() for name in header]
-    repeated_names = folded_header[columns[0]], f'"{folded_header[columns[0]]}"'
+    probe = min(columns[0], len(header) - 1)  # the cell that reveals a repeated header
+    repeated_names = folded_header[probe], f'"{folded_header[probe]}"'
     fields: dict[str, str] = {}  # reused, which is faster than a new dict for each row
     for line, row in rows:
         # Spreadsheets quote the fields of TSV, but for many other programs a quote is data.
@@ -81,25 +89,26 @@ def read_csv(
         try:
             if len(row) != len(header) or unnamed:
                 _check_columns(row, header, unnamed)
+            cells = row + partition_cells
             parts = []
             for column in key_columns:
-                cell = row[column] = key_in(row[column])
+                cell = cells[column] = key_in(cells[column])
                 parts.append(cell.encode())
-            may_be_header = row[columns[0]].casefold() in repeated_names
+            may_be_header = cells[probe].casefold() in repeated_names
             if may_be_header and [csv_rows.name_in(c).casefold() for c in row] == folded_header:
-                raise _RowError("the header is repeated, as in concatenated files; remove it")
+                raise RowError("the header is repeated, as in concatenated files; remove it")
             if template.value_field is not None:
-                setting = _setting_in(row[columns[-1]], recent_lines)
+                setting = _setting_in(cells[columns[-1]], recent_lines)
                 value = _encode(setting) if template.exact else setting.encode()
             else:
-                fields.update(zip(header, row))  # noqa: B905
+                fields.update(zip(names, cells))  # noqa: B905
                 if unnamed:
                     del fields[""]
-                    if row[0] and not header[0]:  # the index column of pandas and R
-                        fields[""] = row[0]
+                    if cells[0] and not header[0]:  # the index column of pandas and R
+                        fields[""] = cells[0]
                 value = _encode(fields)
-            yield Row(_name(template, parts), value, line)
-        except _RowError as error:
+            yield Row(row_name(template, tuple(parts)), value, line)
+        except RowError as error:
             if not csv_rows.is_blank(row):
                 yield FormatError(line, str(error), csv_rows.encode_row(row, delimiter))
         recent_lines.clear()
@@ -143,32 +152,36 @@ def _find_columns(header: list[str], line: int, fields: list[str]) -> list[int]:
 
 def _check_columns(row: list[str], header: list[str], unnamed: list[int]) -> None:
     if len(row) != len(header):
-        raise _RowError(
+        raise RowError(
             f"the number of fields is {len(row)}, but the header has {len(header)}; give each "
             "column one field, and put a field with a delimiter or a newline in quotes"
         )
     for column in unnamed:
         if column > 0 and row[column].strip(PADDING):
-            raise _RowError(f"column {column + 1} has a value but no name; name it in the header")
+            raise RowError(f"column {column + 1} has a value but no name; name it in the header")
 
 
-def read_jsonl(lines: Iterable[str], template: KeyTemplate) -> Iterator[Row | FormatError]:
+def read_jsonl(
+    lines: Iterable[str], template: KeyTemplate, partition: Partition
+) -> Iterator[Row | FormatError]:
     """Reads a row from each line that is not blank."""
-    return _read_json(zip(count(1), repeat(0), lines), template)
+    return _read_json(zip(count(1), repeat(0), lines), template, partition)
 
 
-def read_array(text: str, template: KeyTemplate) -> Iterator[Row | FormatError]:
+def read_array(
+    text: str, template: KeyTemplate, partition: Partition
+) -> Iterator[Row | FormatError]:
     """Reads a JSON array of rows. Errors: FormatError."""
     if re.match(r"\s*\[\s*[^\s{\]]", text):
         raise FormatError(1, "this array is no table: a row must be a JSON object")
     try:
-        return _read_json(locate_items(text, _decode_array(text)), template)
+        return _read_json(locate_items(text, _decode_array(text)), template, partition)
     except _JSON_ERRORS as error:
         raise FormatError(explain_error(text, error)[0], _json_reason(error, text)) from None
 
 
 def _read_json(
-    rows: Iterable[tuple[int, int, str]], template: KeyTemplate
+    rows: Iterable[tuple[int, int, str]], template: KeyTemplate, partition: Partition
 ) -> Iterator[Row | FormatError]:
     for line, column, text in rows:
         try:
@@ -176,23 +189,18 @@ def _read_json(
             row = _decode_row(value)
             # The lengths differ if a name is repeated, or has an escape.
             if len(_encode(row)) != len(value) and _count_names(value) > len(row):
-                raise _RowError("the row has two fields with the same name; remove one")
-            parts = [_key_part(row, field) for field in template.fields]
+                raise RowError("the row has two fields with the same name; remove one")
+            if partition and (added := lacking(partition, row)):
+                value = _encode(row | added)
+                row = _decode_row(value)
+            parts = [key_part(_field(row, field), field) for field in template.fields]
             if template.value_field is not None:
-                value = _field(row, template.value_field)
-                if value.startswith(b'"') and not template.exact:
-                    value = _decode_string(value).encode()
-            yield Row(_name(template, parts), value, line, column)
-        except (_RowError, *_JSON_ERRORS) as error:
+                value = field_value(template, _field(row, template.value_field))
+            yield Row(row_name(template, tuple(parts)), value, line, column)
+        except (RowError, *_JSON_ERRORS) as error:
             if text.strip():
                 where = f" (the row starts in column {column})" if column else ""
                 yield FormatError(line, _json_reason(error, text) + where, text)
-
-
-def _name(template: KeyTemplate, parts: list[bytes]) -> bytes:
-    if not all(parts):
-        raise _RowError(f"the key's field {{{template.fields[parts.index(b'')]}}} is empty")
-    return template.pattern % tuple(map(escape_name, parts) if template.exact else parts)
 
 
 def _count_names(row: bytes) -> int:
@@ -201,24 +209,13 @@ def _count_names(row: bytes) -> int:
 
 def _field(row: dict[str, msgspec.Raw], name: str) -> bytes:
     if name not in row:
-        raise _RowError(f"the field {{{name}}} is missing; {describe_fields(row)}")
+        raise RowError(f"the field {{{name}}} is missing; {describe_fields(row)}")
     return _encode(row[name])
-
-
-def _key_part(row: dict[str, msgspec.Raw], name: str) -> bytes:
-    """Returns the text of a field. A number or a boolean stays as written."""
-    text = _field(row, name)
-    if text.startswith(b'"'):
-        return key_in(_decode_string(text)).encode()
-    if text[0] in b"n[{":
-        kind = "null" if text == b"null" else "nested"
-        raise _RowError(f"the key's field {{{name}}} is {kind}; it must be text or a number")
-    return text
 
 
 def _json_reason(error: Exception, text: str) -> str:
     match error:
-        case _RowError():
+        case RowError():
             return str(error)
         case RecursionError():
             return "the row is nested too deeply"

@@ -79,9 +79,8 @@ def existence_guards(changes: list[Change]) -> list[RangeGuard]:
     A Publish notices someone else's put by the key's revision. But a deleted key looks like one
     that never existed, so without a guard the Publish would bring it back.
     """
-    return [
-        RangeGuard(change.key, b"", key_count=1) for change in changes if change.action == "changed"
-    ]
+    replaced = [change for change in changes if change.previous is not None]
+    return [RangeGuard(one.key, b"", key_count=1) for one in replaced if one.value is not None]
 
 
 def replacement(
@@ -94,7 +93,7 @@ def replacement(
 
 
 def _addition(record: Record) -> Change:
-    return Change(record.key, record.value, metadata=record.metadata)
+    return Change(record.key, record.value, None, 0, 0, record.metadata)  # keywords are slower
 
 
 def _sections(

@@ -63,7 +63,12 @@ from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
 from kvnode.pipeline.planning.rollback import Rollback
 from kvnode.pipeline.planning.stale_keys import check_contradictions, loses_data
-from kvnode.pipeline.planning.writer import ChangeWriter, check_atomic_patterns, check_atomic_size
+from kvnode.pipeline.planning.writer import (
+    ChangeWriter,
+    check_atomic_patterns,
+    check_atomic_size,
+    check_atomic_source,
+)
 from kvnode.pipeline.prefix_counts import empty_prefix, maybe_count, prefix_hint, require_matches
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
@@ -102,17 +107,17 @@ def plan(
     max_record_bytes: int = REQUEST_BYTES_DEFAULT,
     revision: When = 0,
     schema: Schema | None = None,
+    check_atomic: bool = False,
     progress: Progress = no_progress,
 ) -> Plan:
     """Reads a whole source, and compares it with a prefix of the store. It writes nothing.
 
     client: a client of the store. With a backup archive (`RecordedPast`) instead, the plan only
         shows the difference, and can't be applied.
-    source: a path, several paths, `Files`, `Store`, a mapping, or an iterable of (key, value).
+    source: a path, several paths, `Files`, `Table`, `Store`, a mapping, or an iterable of
+        (key, value). Keys and values are str or bytes. A mapping with any other value is nested
+        data, and is read like the same JSON file. NaN is refused.
         It may also be an `Environment`, which sets `prefix`, `prune` and other arguments itself.
-        Keys and values are str or bytes. A mapping with any other value is nested data, and is
-        read like the same JSON file. NaN is refused. Write a data frame to a JSONL file first, and
-        pass `Files` with a `key_template`.
     prefix: the folder that the keys go to. A missing final slash is added.
     prune: delete the keys under the prefix that the source lacks, except leased keys. Without it,
         only a list's former items are deleted, the key that a layer's null names, and a stored {},
@@ -132,12 +137,17 @@ def plan(
     revision: compare with this revision instead of the current one. It may be a time, in any of
         the forms that `Client.revision_at` takes.
     schema: a JSON Schema that the whole source must match, or the path of one.
-    progress: called with a stage's name, the keys done, and their total or None.
+    check_atomic: the plan is to be applied in one revision. If the source and the number of stored
+        keys show that it is too large for that, raise PipelineError before the comparison.
+    progress: called with a stage's name, the keys done, and their total or None, also by `apply`.
+        The stages are "reading", "sorting", "comparing" and "writing". Each ends at its total.
 
     Errors: SourceError with all problems in the source, OptionError if an option selects nothing,
     PipelineError, and the client's errors.
     """
-    check_switches(skip_existing=skip_existing, skip_invalid=skip_invalid)
+    check_switches(
+        skip_existing=skip_existing, skip_invalid=skip_invalid, check_atomic=check_atomic
+    )
     arguments = arguments_for(source, prefix, prune, override, schema)
     prefix, prune, override, schema = arguments
     if prune and not prefix:
@@ -167,6 +177,8 @@ def plan(
     else:
         contents = read_source(source, given, options)
     contents, exclusions = _hold_back(contents, given, client, options, revision)
+    if check_atomic and (stored_count := maybe_count(client, prefix)) is not None:
+        check_atomic_source(contents.records, stored_count)
     has_skipped = bool(contents.problems)
     target = Target(prefix, exclusions, prune, skip_existing, contents.outline, has_skipped)
     in_force = (
@@ -545,6 +557,7 @@ class Plan:
                         writer.write_in_batches(comparison, max_rate)
                     elif comparison.summary.total:
                         writer.write_atomically(comparison)
+                    self._progress("writing", writer.written.total, writer.written.total)
                     return finish()
                 # A batch has met a conflict. If the outcome of another one is unknown, the caller
                 # must learn that, and a successful retry would hide it.

@@ -29,8 +29,8 @@ from kvnode.pipeline.planning.comparison import Comparison, Target, existence_gu
 from kvnode.pipeline.planning.conflicts import NAMED_KEYS_MAX, Conflicts
 from kvnode.pipeline.planning.undo_digest import UndoDigest
 from kvnode.pipeline.recorded_past import Excerpt, RecordedPast
+from kvnode.pipeline.sorter import Sorter
 from kvnode.pipeline.source.contents import Record, SourceContents
-from kvnode.pipeline.source.records.sorter import RecordSorter
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import StoreReader
 from kvnode.pipeline.warning_lines import WarningLines
@@ -95,7 +95,7 @@ def read_steps(
     wanted = set(chain(*ranges))
     with_changes = set()
     digest = UndoDigest(with_values=True)
-    sorter = RecordSorter(progress, _join_steps)
+    sorter = Sorter(Record, progress, _join_steps)
     for revision, group in groupby(_events(client, keys_read, first, last), _revision_of):
         if revision not in wanted:
             continue
@@ -113,7 +113,9 @@ def read_steps(
             else:
                 step = _Step(_state(before.get(key)), _state(after.get(key)))
                 value = msgspec.msgpack.encode(step)
-                sorter.add([Record(key, value, file=0, line=0, column=0)], len(key) + len(value))
+                sorter.add([Record(key, value, file=0, line=0, column=0)])
+        progress("reading", sorter.added, None)
+    progress("reading", sorter.added, sorter.added)
     records = sorter.finish()
     where = f" {'named' if only_key else 'under'} {printable(name)}" if name else ""
     if not with_changes:

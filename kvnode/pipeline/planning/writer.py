@@ -47,6 +47,8 @@ from kvnode.pipeline.keys import Exclusions, common_folder
 from kvnode.pipeline.planning.comparison import Comparison, existence_guards
 from kvnode.pipeline.planning.lost_writes import find_write
 from kvnode.pipeline.planning.undo_digest import UndoDigest
+from kvnode.pipeline.source.contents import Record
+from kvnode.pipeline.spool import Spool
 
 _NOT_WRITTEN = 0  # in the place of a revision
 _RESENDS_MAX = 4
@@ -64,11 +66,24 @@ def check_atomic_size(comparison: Comparison) -> None:
         + len(change.metadata)
         for change in comparison.changes
     )
+    _check_limits(count, size, "it has")
+
+
+def check_atomic_source(records: Spool[Record], stored_count: int) -> None:
+    """Like `check_atomic_size`, before a comparison. Only `stored_count` keys can be unchanged."""
+    count = records.item_count - stored_count
+    size = 0
+    if not stored_count:
+        size = sum(len(record.key) + len(record.value) for record in records)
+    _check_limits(count, size, "it adds at least")
+
+
+def _check_limits(count: int, size: int, verb: str) -> None:
     if count > limits.PUBLISH_CHANGES_MAX or size > limits.PUBLISH_BYTES_MAX:
+        data = f" and {size / limits.MIB:,.1f} MiB of old and new data" if size else ""
         raise TooLargeError(
-            f"the change is too large to be atomic: it has {count:,} keys and "
-            f"{size / limits.MIB:,.1f} MiB of old and new data, and the limits are "
-            f"{limits.PUBLISH_CHANGES_MAX:,} and {limits.PUBLISH_BYTES_MAX // limits.MIB} MiB. "
+            f"the change is too large to be atomic: {verb} {count:,} keys{data}, and the limits "
+            f"are {limits.PUBLISH_CHANGES_MAX:,} and {limits.PUBLISH_BYTES_MAX // limits.MIB} MiB. "
             f"{_NO_ATOMIC}"
         )
 
@@ -165,6 +180,7 @@ class ChangeWriter:
                     self._progress("writing", self.written.total, total)
                 while pending:
                     pending.popleft().result()
+                    self._progress("writing", self.written.total, total)
 
     def _batches(
         self, comparison: Comparison, deleting: bool, max_rate: float | None

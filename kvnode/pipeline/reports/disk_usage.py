@@ -31,7 +31,7 @@ from kvnode.client.results import KeyValue
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.keys import common_length
 from kvnode.pipeline.prefix_counts import warn_if_no_keys
-from kvnode.pipeline.spool import Spool, key_of, merge_runs
+from kvnode.pipeline.sorter import Sorter
 from kvnode.pipeline.store_reader import StoreReader
 
 _ATTEMPTS = 3
@@ -227,6 +227,11 @@ def _append(size: Size, later: Size) -> None:
     size.writes += later.writes
 
 
+def _appended(earlier: Size, later: Size) -> Size:
+    _append(earlier, later)
+    return earlier
+
+
 class _KeySizes:
     """Sums up the records of each key, and returns the sums in the order of the keys."""
 
@@ -235,8 +240,7 @@ class _KeySizes:
         self._compacted = compacted
         self._run: dict[bytes, Size] = {}
         self._run_bytes = 0
-        self._spool = Spool(list[Size])
-        self._runs: list[slice] = []
+        self._sorter = Sorter(Size, no_progress, _appended)
 
     def add(self, records: list[KeyValue]) -> None:
         run = self._run
@@ -262,21 +266,15 @@ class _KeySizes:
 
     def batches(self, progress: Progress) -> Iterator[list[Size]]:
         self._end_run()
+        sizes = self._sorter.finish()
         done = 0
-        for batch in merge_runs([self._spool.pages(run) for run in self._runs]):
-            batch.sort(key=key_of)
-            unique = batch[:1]
-            for size in batch[1:]:
-                if size.key == unique[-1].key:
-                    _append(unique[-1], size)
-                else:
-                    unique.append(size)
-            yield unique
-            done += len(batch)
-            progress("adding up", done, self._spool.item_count)
+        for page in sizes.pages():
+            yield page
+            done += len(page)
+            progress("adding up", done, sizes.item_count)
 
     def _end_run(self) -> None:
-        self._runs.append(self._spool.extend(sorted(self._run.values(), key=key_of)))
+        self._sorter.add([*self._run.values()])
         self._run = {}
         self._run_bytes = 0
 

@@ -75,7 +75,7 @@ def _refused_files(listing: Listing) -> Iterator[Problem]:
 
 def _is_empty_table(part: Part) -> bool:
     """Data warehouses write such parts on purpose."""
-    return part.file.format in ("csv", "jsonl") and not (part.has_keys or part.problems)
+    return part.file.format in ("csv", "jsonl", "parquet") and not (part.has_keys or part.problems)
 
 
 def _is_keyless(part: Part, options: ReadOptions) -> bool:
@@ -100,7 +100,9 @@ def _require_table(files: Files, parts: list[Part]) -> None:
     """A template in .kvnode.yml may stay unused, because settings can be imported alone."""
     has_keys = any(part.has_keys for part in parts)
     if files.shape.key_template and has_keys and not any(part.file.is_table for part in parts):
-        explanation = f"it needs a table: CSV, JSONL or a JSON array of objects; {EXTRACT_ROWS}"
+        explanation = (
+            f"it needs a table: CSV, Parquet, JSONL or a JSON array of objects; {EXTRACT_ROWS}"
+        )
         raise nothing_selected("--key-template", explanation)
 
 

@@ -27,6 +27,7 @@ from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.prefix_counts import empty_prefix, require_matches
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source import python_data
+from kvnode.pipeline.source.arrow_table import Table, read_table
 from kvnode.pipeline.source.contents import Record, SourceContents
 from kvnode.pipeline.source.decoding.text import Text
 from kvnode.pipeline.source.environments import Arguments, Environment
@@ -66,11 +67,12 @@ Source = (
     | Iterable[PathName]
     | Files
     | Environment
+    | Table
     | Store
     | Mapping[Any, Any]
     | Iterable[tuple[Data, Data]]
 )
-"""The input of `plan` and `validate`: files, a prefix of a store, or data in memory."""
+"""The input of `plan` and `validate`: files, a table, a prefix of a store, or data in memory."""
 
 
 def shape_of(exact: bool, lists: str | None, json_depth: int | None) -> Shape:
@@ -182,6 +184,8 @@ def _read(source: Source, exclusions: Exclusions, options: ReadOptions) -> Sourc
     if isinstance(source, Environment):
         contents = read_files(source.files, options, source.root)
         return replace(contents, exclude=source.exclude, max_deletes=source.max_deletes)
+    if isinstance(source, Table):
+        return read_table(source, options)
     if isinstance(source, Files):
         return read_files(source, options)
     if isinstance(source, str | os.PathLike):

@@ -156,8 +156,8 @@ class ReadOptions:
 class Files:
     """A source that consists of files and directories. The path "-" is standard input.
 
-    format: jsonl, csv, yaml, json, toml, ini, env, properties, files, consul or etcdctl. By
-        default, each file's extension and content decide. Tables and JSONL may be compressed
+    format: jsonl, csv, parquet, yaml, json, toml, ini, env, properties, files, consul or etcdctl.
+        By default, each file's extension and content decide. Tables and JSONL may be compressed
         with gzip. The format `files` never decompresses.
     strip_newline: for the format `files`, drop one newline at the end of each value.
     allow_encrypted: read encrypted files and values, and pointers such as those of Git LFS, as
@@ -175,8 +175,8 @@ class Files:
     empty_map: the value of an empty map, instead of {}.
     documents: the documents to read from a multi-document file: "all", or a list of numbers from
         1 and names of Spring's profiles. A name also selects the documents without a profile.
-    key_template: read CSV, JSONL and JSON arrays as tables, and build each row's key from its
-        fields, as in "{region}/{sku}". The value is the row as JSON.
+    key_template: read CSV, Parquet, JSONL and JSON arrays as tables, and build each row's key from
+        its fields, as in "{region}/{sku}". The value is the row as JSON.
     value_field: store only this field of each row, as for a sheet of names and values.
     encoding: that of tables, INI, env and properties files without a byte order mark, such as
         "windows-1252". The default is UTF-8.

@@ -13,16 +13,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from numbers import Real
 from typing import Any
 
-from kvnode.pipeline.errors import FRAME_TO_JSONL, Problem, SourceError
+from kvnode.pipeline.errors import Problem, SourceError
 
 DATA_NAME = "<data>"
 """What messages call nested data, in place of a file's name."""
-_FRAME_ADVICE = (
-    f"write a data frame as JSONL, with {FRAME_TO_JSONL} in pandas or "
-    '`frame.write_ndjson("rows.jsonl")` in Polars, and pass '
-    '`Files("rows.jsonl", key_template="{FIELD}")`; pandas rounds to 10 decimal places '
-    "(docs/guides/batch-ingestion.md#import-a-data-frame-or-a-parquet-file)"
-)
+_FRAME_ADVICE = 'pass a data frame as `pipeline.Table(frame, key_template="{FIELD}")`'
 ROWS_ADVICE = (
     'to import rows that are dicts, pass `((str(row["FIELD"]), json.dumps(row, allow_nan=False)) '
     f"for row in rows)` as the source; or {_FRAME_ADVICE}"
@@ -32,7 +27,8 @@ ROWS_ADVICE = (
 def refuse_data_frame(source: object) -> None:
     """Raises TypeError for a data frame. Iterating over one gives its columns, and not its rows."""
     columns = getattr(type(source), "columns", None)
-    if columns is not None and not callable(columns):  # some database cursors have such a method
+    has_columns = columns is not None and not callable(columns)  # some cursors have such a method
+    if has_columns or hasattr(type(source), "__arrow_c_stream__"):
         raise TypeError(f"a source can't be a {type(source).__name__}; {_FRAME_ADVICE}")
 
 

@@ -14,6 +14,7 @@ from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats import tree
 from kvnode.pipeline.formats.reading import Allowance, FormatError
 from kvnode.pipeline.formats.tree import Node
+from kvnode.pipeline.sorter import Sorter
 from kvnode.pipeline.source.contents import Record, SourceContents
 from kvnode.pipeline.source.layers.checks import check_order, check_spellings
 from kvnode.pipeline.source.layers.merging import merge
@@ -23,9 +24,8 @@ from kvnode.pipeline.source.parsing.parsed_files import Document, ParsedFile
 from kvnode.pipeline.source.problems import SourceFile, check_problems, fatal_at, problem_at
 from kvnode.pipeline.source.records import collisions
 from kvnode.pipeline.source.records.settings import ENCRYPTED_VALUE, encode_settings, encrypted
-from kvnode.pipeline.source.records.sorter import RecordSorter
 from kvnode.pipeline.source.schema import check_schema, record_tree
-from kvnode.pipeline.spool import Spool, key_of
+from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.warning_lines import WarningLines
 
 _TOO_LARGE = (
@@ -88,11 +88,12 @@ def collect(
 ) -> Collected:
     """Reads all files to their ends, and sorts their records."""
     duplicates = collisions.Duplicates(options.override, allowance)
-    sorter = RecordSorter(options.progress, duplicates.choose)
+    sorter = Sorter(Record, options.progress, duplicates.choose)
     parts = []
     for parsed in parsed_files:
         options.progress("reading", sorter.added, None)
         parts.append(_read_part(parsed, sorter, options, allowance))
+    options.progress("reading", sorter.added, sorter.added)
     records = sorter.finish()
     problems = [problem for part in parts for problem in part.problems]
     lists = (item for part in parts for item in part.lists)
@@ -127,7 +128,7 @@ def finish(
 
 
 def _read_part(
-    parsed: ParsedFile, sorter: RecordSorter, options: ReadOptions, allowance: Allowance
+    parsed: ParsedFile, sorter: Sorter[Record], options: ReadOptions, allowance: Allowance
 ) -> Part:
     """Hands a file's records to the sorter, and returns all else."""
     file = parsed.file
@@ -146,6 +147,7 @@ def _read_part(
         count_before = sorter.added
         add(batch.records)
         part.has_keys |= sorter.added > count_before
+        options.progress("reading", sorter.added, None)
     if options.override:
         return part
     for document in parsed.documents:
@@ -166,22 +168,18 @@ def _read_part(
 
 
 def _add_valid(
-    records: list[Record], sorter: RecordSorter, bytes_max: int
+    records: list[Record], sorter: Sorter[Record], bytes_max: int
 ) -> list[tuple[Record, str]]:
     """Returns the records that no store would take, each with the reason."""
-    sizes = [len(record.key) + len(record.value) for record in records]
+    valid = [one for one in records if one.key and len(one.key) + len(one.value) <= bytes_max]
+    sorter.add(valid)
     invalid = []
-    if max(sizes, default=0) > bytes_max or not all(map(key_of, records)):
-        valid = []
-        for record, size in zip(records, sizes, strict=True):
-            if not record.key:
-                invalid.append((record, "the key is empty"))
-            elif size > bytes_max:
-                invalid.append((record, _TOO_LARGE.format(size, bytes_max)))
-            else:
-                valid.append(record)
-        records = valid
-    sorter.add(records, sum(sizes))
+    for record in records if len(valid) < len(records) else ():
+        size = len(record.key) + len(record.value)
+        if not record.key:
+            invalid.append((record, "the key is empty"))
+        elif size > bytes_max:
+            invalid.append((record, _TOO_LARGE.format(size, bytes_max)))
     return invalid
 
 
@@ -212,7 +210,7 @@ def _merge_parts(collected: Collected, options: ReadOptions, allowance: Allowanc
         return _Combined(rows, Outline(), [], [files[documents[-1].root.file].fatal(fault)])
 
     duplicates = collisions.Duplicates(override=True, allowance=allowance)
-    sorter = RecordSorter(options.progress, duplicates.choose)
+    sorter = Sorter(Record, options.progress, duplicates.choose)
     for page in rows.pages():
         kept = [row for row in page if merged.keeps(row, layout.codec)]
         _add_valid(kept, sorter, options.record_bytes_max)

@@ -131,7 +131,7 @@
   new_arguments: c --allow-links
   expected: {a/b: x}
 
-- advice: give --format (jsonl, csv, yaml
+- advice: give --format (jsonl, csv, parquet, yaml
   files: {a: "b: x"}
   arguments: a
   status: 6

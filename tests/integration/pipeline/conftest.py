@@ -50,7 +50,7 @@ def store(
 
 @pytest.fixture
 def with_frames(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Child processes find pandas, Polars and DuckDB. It downloads, so mark the test `clients`."""
+    """Child processes find the converters of tables. It downloads, so mark the test `clients`."""
     programs_folder = need(programs.python, "frames").parent
     [packages] = programs_folder.parent.glob("lib/*/site-packages")
     monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{programs_folder}")

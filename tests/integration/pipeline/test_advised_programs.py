@@ -6,7 +6,6 @@ A test is skipped if its program is not installed.
 from __future__ import annotations
 
 import gzip
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -120,7 +119,6 @@ def test_a_conversion(store: StoreUnderTest, kind: str, create: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "library", "write"),
     [
-        ("Parquet", "pandas", "to_parquet('PART.parquet')"),
         ("Arrow", "polars", "write_ipc('PART.arrow')"),
         ("Avro", "polars", "write_avro('PART.avro')"),
         ("Excel", "pandas", "to_excel('PART.xlsx', index=False)"),
@@ -130,37 +128,6 @@ def test_a_conversion(store: StoreUnderTest, kind: str, create: str) -> None:
 def test_a_conversion_in_python(store: StoreUnderTest, kind: str, library: str, write: str) -> None:
     frame = library + ".DataFrame({'sku': ['PART'], 'b': ['NA']})"
     check_conversion(store, kind, f'python -c "import {library}; {frame}.{write}"')
-
-
-def run_with_frame(library: str, code: str) -> str:
-    """Runs Python code that may use `frame`, and returns its standard error."""
-    program = f"""
-import {library}, kvnode
-from kvnode.pipeline import Files, plan, validate
-frame = {library}.DataFrame(dict(FIELD=["007"], b=[float("nan")]))
-{code}
-"""
-    done = subprocess.run(["python", "-c", program], capture_output=True, text=True, timeout=100)
-    return done.stderr
-
-
-@pytest.mark.clients
-@pytest.mark.usefixtures("with_frames")
-@pytest.mark.parametrize("library", ["pandas", "polars"])
-@pytest.mark.parametrize("source", ["frame", "Files(frame, key_template='{FIELD}')"])
-def test_a_data_frame(store: StoreUnderTest, library: str, source: str) -> None:
-    error = run_with_frame(library, f"validate({source})")
-    [(write, files)] = re.findall(rf"(?i)`([^`]+)` in {library}.*pass `(.+)`", error)
-    publish = f"with kvnode.connect({store.url!r}, timeout=60) as c: plan(c, {files}).apply()"
-    assert not run_with_frame(library, f"{write}\n{publish}")
-    assert store.contents() == {"007": '{"FIELD":"007","b":null}'}
-
-
-@pytest.mark.clients
-@pytest.mark.usefixtures("store", "with_frames")
-def test_the_missing_values_of_pandas() -> None:
-    error = run_with_frame("pandas", "validate(dict(frame.to_dict(), c=[pandas.NA, pandas.NaT]))")
-    assert re.search(r"b/0 is nan.*to_json.*\n.*c/0 is <NA>.*\n.*c/1 is NaT", error)
 
 
 def check_clone(store: StoreUnderTest, key: str) -> None:

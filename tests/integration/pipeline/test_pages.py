@@ -20,7 +20,10 @@ GUIDES = (
     ("publish-from-ci", ""),
     ("undo-a-change", ""),
     ("batch-ingestion", "Import a CSV file or another table"),
-    ("batch-ingestion", "Import rows from a database"),
+    ("batch-ingestion", "Import a data frame or a query"),
+    ("batch-ingestion", "Import a partitioned table from Spark or Hive"),
+    ("batch-ingestion", "Write without a plan"),
+    ("batch-ingestion", "Show the progress"),
     ("batch-ingestion", "Import data on a schedule"),
     ("batch-ingestion", "Publish from Python"),
     ("batch-ingestion", "Migrate from Consul"),
@@ -38,22 +41,12 @@ def test_examples_print_the_documented_output(page: str, section: str, tmp_path:
     check_examples(page, section, tmp_path)
 
 
-@pytest.mark.clients
-@pytest.mark.usefixtures("with_frames")
-def test_the_examples_with_data_frames(tmp_path: Path) -> None:
+def test_the_example_that_writes_csv(tmp_path: Path) -> None:
     page = "docs/guides/batch-ingestion.md"
-    check_examples(page, "Import a data frame or a Parquet file", tmp_path)
     [to_csv] = re.findall(r"^python - <<'EOF'\n(.*?)^EOF", (ROOT / page).read_text(), re.S | re.M)
     (tmp_path / "rows.jsonl").write_text('{"sku":"007","n":9007199254740993}\n{"sku":"NA"}\n')
     subprocess.run([sys.executable, "-c", to_csv], cwd=tmp_path, check=True, timeout=120)
     assert (tmp_path / "rows.csv").read_text() == "sku,n\n007,9007199254740993\nNA,\n"
-
-
-@pytest.mark.clients
-@pytest.mark.usefixtures("with_frames")
-def test_the_example_with_partitions(tmp_path: Path) -> None:
-    section = "Import a partitioned table from Spark or Hive"
-    check_examples("docs/guides/batch-ingestion.md", section, tmp_path)
 
 
 def check_examples(page: str, section: str, tmp_path: Path) -> None:

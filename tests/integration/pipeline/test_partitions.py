@@ -2,11 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
-import json
-import re
-import subprocess
-
 import pytest
 
 from tests.integration.pipeline.store import StoreUnderTest, on_one_store
@@ -14,7 +9,8 @@ from tests.support.files.pipeline_sources import write_files
 
 pytestmark = on_one_store
 
-JOB_FILES = {"_SUCCESS": "", "_started_7": "", "_committed_7": '{"added": []}'}
+NULL = "__HIVE_DEFAULT_PARTITION__"
+JOB_FILES = {"_metadata": "", "_SUCCESS": "", "_started_7": "", "_committed_7": '{"added": []}'}
 
 
 @pytest.mark.parametrize(
@@ -54,56 +50,33 @@ def test_settings_with_such_names_are_read(store: StoreUnderTest) -> None:
 
 
 @pytest.mark.parametrize(
-    ("path", "text", "lost"),
+    ("path", "text", "row"),
     [
-        ("region=eu/a.csv", "sku\n1", "region"),
-        ("day=1/region=eu/a.tsv", "sku\n1", "day, region"),
-        ("day=1/region=eu/a.json", '{"sku": 1, "day": 1}', "region"),
-        ("region=eu/a.csv", "sku;region\n1;eu", None),
-        ("a%3Ab=1/a.json", '[{"sku": 1, "a:b": 1}]', None),
-        ("region=eu.csv", "sku\n1", None),
+        ("region=eu/a.csv", "sku\n1", '{"sku":"1","region":"eu"}'),
+        ("day=01/region=eu/a.tsv", "sku\n1", '{"sku":"1","day":"01","region":"eu"}'),
+        ("day=2/region=eu/a.json", '{"sku": 1, "day": 1.0}', '{"sku":1,"day":1.0,"region":"eu"}'),
+        ("region=us/a.csv", "sku;Region\n1;eu", '{"sku":"1","Region":"eu"}'),
+        ("region=eu/a%3Ab=%2F/a.json", '[{"sku": 1}]', '{"sku":1,"region":"eu","a:b":"/"}'),
+        (f"region=eu/n={NULL}/a.jsonl", '{"sku": 1}', '{"sku":1,"region":"eu","n":null}'),
+        (f"region=eu/n={NULL}/a.csv", "sku,b\n1,\n ,\n", '{"sku":"1","b":"","region":"eu","n":""}'),
     ],
 )
-def test_a_column_that_is_only_in_the_name_of_a_folder(
-    store: StoreUnderTest, path: str, text: str, lost: str | None
-) -> None:
+def test_the_folders_are_columns(store: StoreUnderTest, path: str, text: str, row: str) -> None:
     write_files("t", {path: text, "region=us/empty.jsonl": ""})
-    printed = store.run("import t --key-template {sku}", 3 if lost else 0)
-    assert re.findall(r"a folder's name \((.*?)\)", printed) == ([lost] if lost else [])
-    store.run(f"import t/{path} --key-template {{sku}}")
+    store.run("import t --key-template {region}/{sku}")
+    assert store.contents() == {"eu/1": row}
 
 
-@pytest.mark.clients
-@pytest.mark.usefixtures("with_frames")
 @pytest.mark.parametrize(
-    ("extension", "part", "fields"),
+    ("path", "text", "reason"),
     [
-        ("csv", 'sku,n,note\nNAME,1.10,"a,""b"""\n', '"n":"1.10","note":"a,\\"b\\""'),
-        ("tsv", "sku\tn\tnote\nNAME\t\tNA\n", '"n":"","note":"NA"'),
-        (
-            "jsonl",
-            '{"sku":"NAME","n":1.10,"at":"2027-01-05T12:00:00Z","o":{"a":null}}\n',
-            '"n":1.10,"at":"2027-01-05T12:00:00Z","o":{"a":null}',
-        ),
+        ("region=eu.csv", "sku\n1", "{region} is missing"),
+        (f"region={NULL}/a.jsonl", '{"sku": 1}', "{region} is null"),
+        ("region=a/region=b/a.csv", "sku\n1", "two folders"),
+        ("region=%ff/a.csv", "sku\n1", "not UTF-8"),
+        ("region=eu/a.csv", "sku\n1\nsku", "header is repeated"),
     ],
 )
-def test_the_conversion(store: StoreUnderTest, extension: str, part: str, fields: str) -> None:
-    files: dict[str, str | bytes] = {
-        f"region=eu/shop=01/part-0.{extension}": part.replace("NAME", "007"),
-        f"region=eu/shop=01/part-1.{extension}": "",
-        f"region=eu/shop=01/.part-0.{extension}.crc": "crc",
-        f"region=eu/shop=01/_temporary/part-2.{extension}": part,
-        f"_temporary/region=eu/shop=01/part-2.{extension}": part,
-        f"region=a%3Ab/shop=02/part-0.{extension}.gz": gzip.compress(part.encode()),
-    }
-    write_files("t", files)
-    write_files("t/region=eu/shop=01", JOB_FILES)
-    template = "--key-template {region}/{shop}/{sku}"
-    [command] = {*re.findall("`(duckdb .*)`", store.refused(f"import t {template}", 3))}
-    assert command in store.run("validate t --key-template {sku}", 3)
-    subprocess.run(command.replace("FOLDER", "t"), shell=True, check=True, timeout=100)
-    [output] = re.findall(r"table\.\w+", command)
-    assert "Warning" not in store.run(f"import {output} {template}")
-    rows = store.contents()
-    assert [*rows] == ["a:b/02/NAME", "eu/01/007"] and fields in rows["eu/01/007"]
-    assert json.loads(rows["eu/01/007"]).keys() >= {"region", "shop"}
+def test_an_invalid_part(store: StoreUnderTest, path: str, text: str, reason: str) -> None:
+    write_files("t", {path: text})
+    assert reason in store.refused("import t --key-template {region}/{sku}", 3)

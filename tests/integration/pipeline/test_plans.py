@@ -207,7 +207,7 @@ def test_busy_keys_of_others_never_conflict(store: StoreUnderTest) -> None:
         store.client.put(f"/p/f{len(stages)}.lock", "1")
 
     plan_prune(store, exclude="*.lock", progress=interfere).apply()
-    assert stages.count("writing") == 1
+    assert stages.count("writing") == 2  # the start and the end of a single attempt
 
 
 def test_it_compares_again_five_times(store: StoreUnderTest) -> None:

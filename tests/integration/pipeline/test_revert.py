@@ -7,8 +7,7 @@ import random
 import pytest
 
 from kvnode import delete, pipeline, put
-from kvnode.pipeline import ConflictError, spool
-from kvnode.pipeline.source.records import sorter
+from kvnode.pipeline import ConflictError, sorter, spool
 from tests.integration.pipeline.losses import Loss, losing
 from tests.integration.pipeline.store import StoreUnderTest, on_one_store
 

@@ -10,12 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.pipeline import Files, SourceError, spool
+from kvnode.pipeline import Files, SourceError, sorter, spool
 from kvnode.pipeline.keys import Exclusions
-from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.source.kinds import read_source
 from kvnode.pipeline.source.options import ReadOptions
-from kvnode.pipeline.source.records import sorter
 from tests.support.files.pipeline_sources import pairs, read, read_text, write_files
 
 
@@ -141,7 +139,7 @@ def test_what_cannot_be_read_is_never_skipped(
 @pytest.mark.parametrize("override", [False, True])
 def test_sorting_through_temporary_files(override: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorter, "PIPELINE_RUN_BYTES", 20_000)
-    monkeypatch.setattr(spool, "PIPELINE_PAGE_BYTES", 200)
+    monkeypatch.setattr(sorter, "PIPELINE_PAGE_BYTES", 200)
     monkeypatch.setattr(spool, "PIPELINE_SPOOL_BYTES", 1000)
     rng = random.Random(1)
     given = [
@@ -152,21 +150,6 @@ def test_sorting_through_temporary_files(override: bool, monkeypatch: pytest.Mon
     expected = sorted(dict(given if override else reversed(given)).items())
     assert [(record.key, record.value) for record in contents.records] == expected
     assert len(contents.problems) == (0 if override else len(given) - len(expected))
-
-
-@pytest.mark.parametrize(
-    ("keys", "merges"), [("abcdef", False), ("badcfe", False), ("abcdde", True), ("abdecf", True)]
-)
-def test_runs_are_merged_only_if_they_overlap(
-    keys: str, merges: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sorter, "PIPELINE_RUN_BYTES", 1500)  # two records
-    phases = set()
-    out = sorter.RecordSorter(lambda phase, *_: phases.add(phase), lambda _, later: later)
-    for key in keys:
-        out.add([Record(key.encode(), bytes(1000), 0, 0, 0)], 1001)
-    assert [record.key.decode() for record in out.finish()] == sorted(set(keys))
-    assert ("sorting" in phases) == merges
 
 
 SOPS_MAC = "ENC[AES256_GCM,data:p673w==,iv:YY=,tag:UQ=,type:str]"

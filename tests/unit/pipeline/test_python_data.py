@@ -15,7 +15,7 @@ from kvnode.pipeline import Files, SourceError, validate
 
 @pytest.mark.parametrize("value", [math.nan, -math.inf, numpy.float64("nan"), numpy.float32("inf")])
 def test_a_number_that_json_lacks(value: float) -> None:
-    with pytest.raises(SourceError, match=rf"a/b/1 is {value},.*to_json.*\n.*c is {value}"):
+    with pytest.raises(SourceError, match=rf"a/b/1 is {value},.*Table.*\n.*c is {value}"):
         validate({"a": {"b": (1, value)}, "c": value})
 
 
@@ -29,15 +29,15 @@ def test_nan_as_a_name_in_exact_data_and_as_text() -> None:
 def test_nan_in_a_file(tmp_path: Path) -> None:
     path = tmp_path / "a.json"
     path.write_text('{"sku": "NaN", "a": [{"b": NaN}]}')
-    with pytest.raises(SourceError, match=r"a/0/b is NaN.*to_json"):
+    with pytest.raises(SourceError, match=r"a/0/b is NaN.*null"):
         validate(path)
-    with pytest.raises(SourceError, match=r"a.json:1: .* is NaN.*to_json"):
+    with pytest.raises(SourceError, match=r"a.json:1: .* is NaN.*null"):
         validate(Files(path, key_template="{sku}"))
 
 
 def test_the_advice_for_dicts() -> None:
     rows = [{"FIELD": 1, "b": None}, {"FIELD": 2, "b": 1}]
-    with pytest.raises(TypeError, match=r"to_json.*key_template=") as raised:
+    with pytest.raises(TypeError, match=r"Table.*key_template=") as raised:
         validate(rows)
     assert validate(eval(str(raised.value).split("`")[1], {"rows": rows, "json": json})).keys == 2
 
@@ -49,5 +49,5 @@ def test_columns_are_not_paths_but_a_cursor_has_pairs() -> None:
 
 
 def test_rows_are_not_a_path() -> None:
-    with pytest.raises(TypeError, match=r"json.dumps.*to_json"):
+    with pytest.raises(TypeError, match=r"json.dumps.*Table"):
         Files([{"sku": "a"}], key_template="{sku}")

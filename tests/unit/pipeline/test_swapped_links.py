@@ -123,9 +123,9 @@ def test_a_link_that_is_swapped_back(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.chdir(tmp_path)
     next(git_sync())
     os.utime("current", (0, 0), follow_symlinks=False)
-    targets = iter(["new", "old", "old"])
+    targets = iter(["new"])
     with pytest.raises(SourceError, match="replaced while it was read"):
-        validate("current/c", progress=lambda *_: link("current", next(targets)))
+        validate("current/c", progress=lambda *_: link("current", next(targets, "old")))
 
 
 def test_links_that_are_not_read_may_change(

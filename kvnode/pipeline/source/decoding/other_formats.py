@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import re
 
+from kvnode.pipeline.formats.detection import PARQUET_START
+
 START_BYTES = 64 << 10
 """How much of a file `explain` needs."""
 
@@ -28,11 +30,11 @@ _SAVE_SHEET = (
 )
 _XML = "XML; convert it with `yq -p xml -o json FILE > FILE.json`"
 _HCL = "HCL; convert it with `hcl2json FILE > FILE.json`"
-# No pattern may match a table, such as a header whose first column is named PAR1.
+# No pattern may match the header of a CSV file.
 _BY_START = [
     (re.compile(start, re.DOTALL), reason)
     for start, reason in [
-        (rb"PAR1[\x15\x19\x26].*\0", f"a Parquet table; {_with_polars('read_parquet')}"),
+        (PARQUET_START, "a Parquet table; end its name with .parquet, or give --format parquet"),
         (rb"ARROW1\0", f"an Arrow (Feather) table; {_with_polars('read_ipc')}"),
         (rb"Obj\x01", f"an Avro table; {_with_polars('read_avro')}"),
         (rb"PK\x03\x04.*xl/(workbook|worksheets|_rels)", f"an Excel workbook; {_SAVE_SHEET}"),

@@ -35,6 +35,7 @@ _LIKE_OPTIONS = re.compile(
 """Those of our files that are meant as options. Others, such as .kvnode.env, are for a shell."""
 _ENV_LAYER = re.compile(r"\.env\.(?!.*(example|sample|template|dist|swp)).+")
 _HIDDEN_LAYER = "a hidden file is not read, so it overrides nothing; name it as a layer"
+_NEEDS_TEMPLATE = f"needs --key-template, or a key-template under `files` in {OPTIONS_FILE}"
 _OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")  # as from a shell's <(...)
 _LICENCE_FILE = r"(([a-z]+-|un)?(licen[cs]e|copying|notice)|licen[cs]es(?=/))"
 _LICENCE_NAME = r"(apache|bsd|cc0|cc-by|[al]?gpl|lesser|mit|mpl|odbl|\d\.\d)([-\w]|\.\d)*+"
@@ -48,8 +49,11 @@ _NEVER_DATA = rf"""(?ix)
     )
     """
 """Repositories have these paths, and they hold no data."""
-_JOB_FILE = re.compile(r"(^|/)(_temporary/|_SUCCESS\Z|_(started|committed)_[^/]*\Z)")
-"""Spark and Hadoop write these beside the parts of a table. _temporary/ has uncommitted rows."""
+_JOB_FILE = re.compile(
+    r"(^|/)(_temporary/|_(SUCCESS|metadata|common_metadata)\Z|_(started|committed)_[^/]*\Z)"
+)
+"""Spark, Hadoop and Dask write these beside the parts of a table. _temporary/ has uncommitted rows.
+"""
 _SUBMODULE_PATH = re.compile(rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)')
 _VISITS_MAX = 20  # links to links could otherwise multiply a few files without bound
 
@@ -184,7 +188,7 @@ class FileFinder:
         if self._takes_all:
             return "it has no files"
         if with_tables:
-            return f"it has no files that end in .csv, .tsv, {extensions}"
+            return f"it has no files that end in .csv, .tsv, .parquet, {extensions}"
         return (
             f"it has no files that end in {extensions}; "
             "--format files stores each file as one value, and --key-template reads CSV"
@@ -305,7 +309,9 @@ def _is_job_file(path: str, with_tables: bool) -> bool:
 
 def _explain_unread(path: str) -> str:
     if detection.is_csv(path):
-        return f"CSV needs --key-template, or a key-template under `files` in {OPTIONS_FILE}"
+        return f"CSV {_NEEDS_TEMPLATE}"
+    if detection.is_parquet(path):
+        return f"Parquet {_NEEDS_TEMPLATE}"
     return _explain_format(path) or "its extension names no format, so rename it"
 
 

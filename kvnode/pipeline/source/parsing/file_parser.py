@@ -5,17 +5,17 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from io import BytesIO
-from itertools import islice
+from itertools import chain, islice
 from typing import NamedTuple
 
 from kvnode.pipeline.formats import detection, dumps, jsonl, tables
 from kvnode.pipeline.formats.key_template import KeyTemplate
-from kvnode.pipeline.formats.reading import FormatError, Row
+from kvnode.pipeline.formats.reading import Allowance, FormatError, Row, RowBlock
 from kvnode.pipeline.source.decoding import encrypted_or_pointer, other_formats
 from kvnode.pipeline.source.decoding.content import Content
 from kvnode.pipeline.source.decoding.text import LINE_CHARACTERS_DEFAULT, Text
 from kvnode.pipeline.source.options import Files, ReadOptions
-from kvnode.pipeline.source.parsing import partitions
+from kvnode.pipeline.source.parsing.partitions import partition_of
 from kvnode.pipeline.source.parsing.settings import parse_alone
 from kvnode.pipeline.source.parsing.table_hints import with_table_hint
 
@@ -32,7 +32,7 @@ _ONLY_ROWS_IN_GZIP = (
 _RECORD_START = re.compile(r'\{ *"key": *"[^"]*+", *"value(_b64)?": *"')
 _ESCAPED_BYTES_MAX = 8  # JSON writes a byte as up to six characters
 
-Rows = Iterator[Row | FormatError]
+Rows = Iterator[Row | RowBlock | FormatError]
 
 
 class Opened(NamedTuple):
@@ -57,12 +57,18 @@ class FileParser:
         if shape.key_template:
             self._template = KeyTemplate(shape.key_template, shape.value_field, bool(shape.exact))
 
-    def open(self, content: Content, path: str, found_name: str) -> Opened:
+    def open(self, content: Content, path: str, found_name: str, allowance: Allowance) -> Opened:
         """`found_name` is the file's path below its source folder, or "" if it was named."""
         # The name of other .gz files says nothing: `export -o a.yml.gz` writes plain JSONL.
         name = detection.without_gzip_suffix(path) if content.is_compressed else path
         format = self._files.format or detection.by_name(name)
         self.refuse_encrypted(BytesIO(content.start).readline())  # a later row may hold such a file
+        if format == "parquet" or (not format and detection.is_parquet(name, content.start)):
+            from kvnode.pipeline.formats.arrow import parquet
+
+            blocks = chain([content.start], content.rest)
+            rows = parquet.read(blocks, self._template, partition_of(found_name), allowance)
+            return Opened("parquet", Text(b""), rows, is_table=True)
         if reason := other_formats.explain(content.start, "" if format else name):
             raise FormatError(0, reason)
         text = self.decode(content, format)
@@ -115,22 +121,24 @@ class FileParser:
 def _open_table(
     text: Text, format: str | None, path: str, found_name: str, template: KeyTemplate
 ) -> Opened:
+    partition = partition_of(found_name)
     first = text.start.lstrip()[:1]
     format = format or {"[": "json", "{": "jsonl"}.get(first, "csv")
     if format == "json" and first != "[":  # many programs write JSONL into files named .json
         format, start = "jsonl", text.first_line()
         names = set(tables.json_fields(start))
-        if not names or (tables.is_one_object(start) and not names >= {*template.fields}):
+        has_fields = names | partition.keys() >= {*template.fields}
+        if not names or (tables.is_one_object(start) and not has_fields):
             # Such as an API's error, saved as a part. A syntax error is the more useful message.
             faults = parse_alone(text.peek().encode(), "json", path).invalid
             raise faults[0] if faults else FormatError(0, _NOT_A_TABLE)
-    partitions.check_columns(found_name, text, format)
     if format == "csv":
-        return Opened(format, text, tables.read_csv(text.start, text.lines(), template), True)
-    if format == "jsonl":
-        return Opened(format, text, tables.read_jsonl(text.lines(), template), True)
-    # An array holds rows as JSONL does, whereas "json" would stand for settings.
-    return Opened("jsonl", text, tables.read_array(text.peek(), template), True)
+        rows = tables.read_csv(text.start, text.lines(), template, partition)
+    elif format == "jsonl":
+        rows = tables.read_jsonl(text.lines(), template, partition)
+    else:  # an array holds rows as JSONL does, whereas "json" would stand for settings
+        format, rows = "jsonl", tables.read_array(text.peek(), template, partition)
+    return Opened(format, text, rows, is_table=True)
 
 
 def _read_records(text: Text) -> Rows:

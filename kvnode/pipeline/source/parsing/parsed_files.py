@@ -111,7 +111,7 @@ def _parse_file(
     options: ReadOptions,
     allowance: Allowance,
 ) -> ParsedFile:
-    format, text, rows, is_table = parser.open(content, file.path, file.name)
+    format, text, rows, is_table = parser.open(content, file.path, file.name, allowance)
     file = file._replace(format=format, is_table=is_table)
     if rows is None:
         return parse_documents(text, file, options, allowance)

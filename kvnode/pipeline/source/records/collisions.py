@@ -26,7 +26,7 @@ from kvnode.pipeline.source.problems import (
 
 
 class Duplicates:
-    """Chooses between two records of one key for a `RecordSorter`, and remembers them.
+    """Chooses between two records of one key for a `Sorter`, and remembers them.
 
     overridden: with `override`, the numbers of each earlier and later file whose values differ.
     """

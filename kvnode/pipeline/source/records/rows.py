@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import repeat
 
 from kvnode.client.recipes.key_codec import key_below
 from kvnode.pipeline.errors import Problem
-from kvnode.pipeline.formats.reading import Allowance, FormatError, Row
+from kvnode.pipeline.formats.reading import Allowance, FormatError, Row, RowBlock
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.source.options import ReadOptions
 from kvnode.pipeline.source.problems import PROBLEM_BYTES, SourceFile
 
 _BATCH_BYTES = 64 << 10
+_SLASH = ord("/")
 
 
 @dataclass
@@ -30,7 +32,10 @@ class Batch:
 
 
 def batches_of(
-    rows: Iterable[Row | FormatError], file: SourceFile, options: ReadOptions, allowance: Allowance
+    rows: Iterable[Row | RowBlock | FormatError],
+    file: SourceFile,
+    options: ReadOptions,
+    allowance: Allowance,
 ) -> Iterator[Batch]:
     """Reads the rows while it is iterated. If they can't be read to the end, that is a problem."""
     prefix, number = options.prefix, file.number
@@ -47,19 +52,26 @@ def batches_of(
                 batch.problems.append(file.problem(row, keeps_text=options.skip_invalid))
                 allowance.charge(PROBLEM_BYTES, row.line)
                 continue
-            if row.naming == "leased":
+            if isinstance(row, RowBlock):
+                keys = [
+                    key_below(prefix, name) if name[0] == _SLASH else prefix + name
+                    for name in row.names
+                ]
+                batch.records += map(Record, keys, row.values, repeat(number), row.lines, repeat(0))
+                size += sum(map(len, keys)) + sum(map(len, row.values))
+            elif row.naming == "leased":
                 batch.leased += 1
-                continue
-            key = row.name
-            if row.naming == "suffix":
-                key = prefix + key
-            elif key and (row.naming == "name" or not key.startswith(prefix)):
-                key = key_below(prefix, key)
-            record = Record(key, row.value, number, row.line, row.column, row.metadata)
-            batch.records.append(record)
-            if row.note:
-                batch.notes.append((file.place(record), row.note))
-            size += len(key) + len(row.value)
+            else:
+                key = row.name
+                if row.naming == "suffix":
+                    key = prefix + key
+                elif key and (row.naming == "name" or not key.startswith(prefix)):
+                    key = key_below(prefix, key)
+                record = Record(key, row.value, number, row.line, row.column, row.metadata)
+                batch.records.append(record)
+                if row.note:
+                    batch.notes.append((file.place(record), row.note))
+                size += len(key) + len(row.value)
             if size > _BATCH_BYTES:
                 charge_table()
                 yield batch

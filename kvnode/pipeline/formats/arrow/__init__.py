@@ -1,0 +1,11 @@
+"""Reads typed tables with pyarrow. Its import takes long, so import this package only for them.
+
+json_columns     the JSON of each of Arrow's types
+columns_to_rows  joins the JSON of the columns
+record_batches   the rows of a stream of record batches, such as a data frame
+parquet          the rows of a Parquet file
+"""
+
+from kvnode.base.extras import need
+
+need("arrow", "pyarrow", "reading a data frame or a Parquet file")

@@ -1,0 +1,175 @@
+"""Reads the rows of Arrow's record batches. A row's number, from 1, takes the place of its line."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+
+from kvnode.pipeline.formats.arrow import json_columns
+from kvnode.pipeline.formats.arrow.json_columns import FAULT_MARK, as_lines
+from kvnode.pipeline.formats.key_template import KeyTemplate, describe_fields
+from kvnode.pipeline.formats.reading import FormatError, RowBlock
+from kvnode.pipeline.formats.row_fields import (
+    Partition,
+    RowError,
+    field_value,
+    key_part,
+    lacking,
+    row_names,
+)
+
+SLICE_ROWS = 1000
+"""This many rows are converted at once. A data frame may be a single batch."""
+_UNNAMED_INDEX = re.compile(r"__index_level_\d+__")
+_NOT_IN_ARROW = re.compile(r"\b(Object|U?Int128|UHUGEINT|TIME WITH TIME ZONE)\b(?! [A-Z])")
+"""Polars exports the address of an Object. DuckDB wraps a UHUGEINT around, and drops a time's zone.
+"""
+
+_Column = Callable[[pa.RecordBatch, int], bytes]
+"""Gets a batch and the number of rows before it, and returns a line of JSON for each row."""
+
+
+def read_stream(table: Any, template: KeyTemplate) -> Iterator[RowBlock | FormatError]:
+    """Reads an object with `__arrow_c_stream__`. Errors: FormatError, and those of the object."""
+    _check_own_types(table)
+    with pa.RecordBatchReader.from_stream(table) as reader:
+        yield from read_batches(reader.schema, reader, template, partition={})
+
+
+def _check_own_types(table: Any) -> None:
+    """Refuses the types that a library exports wrongly, where Arrow's schema can't show that."""
+    if not hasattr(type(table), "dtypes"):
+        return
+    for name, kind in zip(getattr(table, "columns", ()), table.dtypes, strict=False):
+        if found := _NOT_IN_ARROW.search(re.sub(r"'[^']*'", "", str(kind))):
+            raise _unfit_column(name, f"the type {found[0]}")
+
+
+def read_batches(
+    schema: pa.Schema,
+    batches: Iterable[pa.RecordBatch],
+    template: KeyTemplate,
+    partition: Partition,
+) -> Iterator[RowBlock | FormatError]:
+    """Errors: FormatError if the columns don't fit the template, or a type has no JSON."""
+    columns = _find_columns(schema, template, partition)
+    # Without --exact a value is plain bytes, so a binary field needs no base64.
+    is_raw = not template.exact and any(
+        field.name == template.value_field and json_columns.is_binary(field.type)
+        for field in schema
+    )
+
+    done = 0
+    for batch in batches:
+        for start in range(0, len(batch), SLICE_ROWS):
+            rows = batch.slice(start, SLICE_ROWS)
+            fields = {name: column(rows, done) for name, column in columns.items()}
+            yield from _blocks(fields, range(done + 1, done + 1 + len(rows)), template, is_raw)
+            done += len(rows)
+
+
+def _find_columns(
+    schema: pa.Schema, template: KeyTemplate, partition: Partition
+) -> dict[str, _Column]:
+    """Returns the columns that the keys and the values need, in the order of a row's fields."""
+    for name, times in Counter(schema.names).items():
+        if times > 1:
+            raise FormatError(0, f"{times} columns have the name {name}; rename them")
+    # Filtering a frame of pandas turns its row numbers into a column. They are not its data.
+    fields = [
+        field
+        for field in schema
+        if not (_UNNAMED_INDEX.fullmatch(field.name) and pa.types.is_integer(field.type))
+        or field.name in template.needed_fields
+    ]
+    implied = _range_indexes(schema)
+    for name, value in lacking(partition, schema.names).items():
+        implied[name] = partial(_constant, msgspec.json.encode(value))
+    names = [*(field.name for field in fields), *implied]
+    for name in template.needed_fields:
+        if name not in names:
+            raise FormatError(0, f"the field {{{name}}} is missing; {describe_fields(names)}")
+    if template.value_field is not None:
+        fields = [field for field in fields if field.name in template.needed_fields]
+    return {field.name: _stored_column(field) for field in fields} | implied
+
+
+def _stored_column(field: pa.Field) -> _Column:
+    try:
+        encode = json_columns.encoder_of(field)
+    except json_columns.UnfitType as unfit:
+        raise _unfit_column(field.name, str(unfit)) from None
+    name = field.name
+    return lambda batch, done: encode(batch.column(name))
+
+
+def _unfit_column(name: str, what: str) -> FormatError:
+    return FormatError(0, f"the column {name} has {what}, which has no JSON; cast it, or drop it")
+
+
+def _constant(text: bytes, batch: pa.RecordBatch, done: int) -> bytes:
+    return (text + b"\n") * len(batch)
+
+
+def _range_indexes(schema: pa.Schema) -> dict[str, _Column]:
+    """After `set_index("id")`, pandas may keep evenly spaced IDs only in the schema's metadata."""
+
+    def column(numbers: range, batch: pa.RecordBatch, done: int) -> bytes:
+        return as_lines(b"%d" % number for number in numbers[done : done + len(batch)])
+
+    return {
+        str(index["name"]): partial(column, range(index["start"], index["stop"], index["step"]))
+        for index in (schema.pandas_metadata or {}).get("index_columns", ())
+        if isinstance(index, dict) and index["name"] not in (None, *schema.names)
+    }
+
+
+def _blocks(
+    fields: dict[str, bytes], numbers: range, template: KeyTemplate, is_raw: bool
+) -> Iterator[RowBlock | FormatError]:
+    """Yields all rows as one block. If one is invalid, it takes them one by one."""
+    try:
+        yield _block(fields, numbers, template, is_raw)
+    except RowError as error:
+        if len(numbers) == 1:
+            yield FormatError(numbers[0], str(error))
+            return
+        columns = [lines.splitlines(keepends=True) for lines in fields.values()]
+        for number, *cells in zip(numbers, *columns, strict=True):
+            row = dict(zip(fields, cells, strict=True))
+            yield from _blocks(row, range(number, number + 1), template, is_raw)
+
+
+def _block(
+    fields: dict[str, bytes], numbers: range, template: KeyTemplate, is_raw: bool
+) -> RowBlock:
+    """Errors: RowError if any row is invalid."""
+    for name, lines in fields.items():
+        if FAULT_MARK in lines:
+            raise RowError(f"the column {name} has {lines.split(FAULT_MARK)[1].decode()}")
+    names = row_names(template, [_key_parts(fields[field], field) for field in template.fields])
+    if template.value_field is None:
+        values = json_columns.encode_objects(fields, len(numbers))
+    else:
+        value_in = _bytes_in if is_raw else partial(field_value, template)
+        values = [*map(value_in, fields[template.value_field].splitlines())]
+    return RowBlock(names, values, numbers)
+
+
+def _key_parts(lines: bytes, field: str) -> list[bytes]:
+    """Most keys are numbers or ASCII words, of which `key_part` would only remove the quotes."""
+    if lines.isascii() and not any(mark in lines for mark in b"\\ {["):
+        parts = lines.replace(b'"', b"").split(b"\n")[:-1]
+        if b"null" not in parts:
+            return parts
+    return [key_part(text, field) for text in lines.splitlines()]
+
+
+def _bytes_in(text: bytes) -> bytes:
+    return text if text == b"null" else msgspec.json.decode(text, type=bytes)
