@@ -22,7 +22,7 @@ from tests.support.servers.node import Node
 from tests.support.servers.process import Server, free_ports
 
 PEERS = Path(__file__).resolve().parents[2] / "peers"
-VERSION = "3.7.1"
+VERSION = "3.7.5"
 BUILD_SECONDS_MAX = 900
 QUOTA_BYTES = 16 << 30
 
