@@ -28,6 +28,8 @@ from bench.comparisons import (
 )
 from bench.harness import emulated_cores, network
 from bench.harness.rows import Options, Row
+from bench.nats import programs
+from bench.nats import rows as nats
 
 Measurement = Callable[[Options], Iterable[Row]]
 
@@ -74,6 +76,7 @@ USUAL = {
         "Production set-up: linearizable reads, and puts", [production.curves], continues=True
     ),
     "failover": Group("Failover, with mutual TLS", [clusters.failover], continues=True),
+    "nats": Group("Against NATS, with Go's clients", [partial(nats.rows, program=programs.go)]),
     "zones": _at_a_distance("zones", production.quiet_cluster, production.curves),
     "cores": Group(
         "One member on eight emulated cores, which are etcd's best case",
@@ -98,6 +101,9 @@ SHORT = {
 """With `--seconds 2`, each of these takes a minute or two."""
 LARGE = {
     **SHORT,
+    "nats_python": Group(
+        "Against NATS, with Python's clients", [partial(nats.rows, program=programs.python)]
+    ),
     "regions": _at_a_distance("regions", production.quiet_cluster),
     "idle": Group("An idle cluster", [idle.rows]),
     "requests": Group("Other requests", [requests.mix, requests.watch_events]),

@@ -22,6 +22,7 @@ FULL_KEYS = 1_000_000
 HEAD = "| measure | baseline | kvnode | ratio | |\n|---|---|---|---|---|"
 CPU_SUFFIX = ": members' CPU time per request"
 """A row's name with this suffix names the CPU time of the same measurements."""
+CLIENT_CPU_SUFFIX = ": client's CPU time per request"
 
 
 @dataclass(frozen=True)

@@ -257,7 +257,9 @@ def rows_of(groups: dict[str, Group], options: Options) -> set[tuple[str, str]]:
 @pytest.mark.slow(seconds=100)
 def test_a_small_run_has_the_rows_of_the_readme(tmp_path: Path) -> None:
     require("etcd")
-    groups = {name: group for name, group in USUAL.items() if name not in ("zones", "cores")}
+    groups = {
+        name: group for name, group in USUAL.items() if name not in ("nats", "zones", "cores")
+    }
     needed = {(group, name) for group, name in README_ROWS if group in groups}
     assert rows_of(groups, Options(50_000, 0.5, 1, tmp_path / "files")) >= needed
 
@@ -293,7 +295,7 @@ def test_without_root_emulations_are_left_out_unless_they_are_named(
     monkeypatch.setattr(emulated_cores, "missing", lambda: "needs root")
     monkeypatch.setattr(sys, "argv", ["bench"])
     assert main() == 0
-    assert run.call_args.args[0] == ["quiet", "production", "failover"]
+    assert run.call_args.args[0] == ["quiet", "production", "failover", "nats"]
     assert re.findall(r"leaves out (\w+)", capsys.readouterr().out) == ["zones", "cores"]
     monkeypatch.setattr(sys, "argv", ["bench", "quiet", "zones"])
     with pytest.raises(SystemExit):
