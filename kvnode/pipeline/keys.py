@@ -142,6 +142,20 @@ class Exclusions(KeyPatterns):
         return names
 
 
+def patterns_below(folder: str, pattern: str, prefix: bytes) -> set[str]:
+    """Returns patterns for what an exclusion matches inside a folder of the prefix.
+
+    Inside db, the pattern db/pw becomes pw, and db becomes *.
+    """
+    rests = {os.fsdecode(key_below(prefix, os.fsencode(pattern)).removeprefix(prefix))}
+    for character in f"{folder}/":
+        # A wildcard may take this character, and a name that ends at a slash stands for a folder.
+        kept = {rest for rest in rests if rest.startswith("*") or (not rest and character == "/")}
+        literals = (rest.lstrip("*") for rest in rests)
+        rests = kept | {rest[1:] for rest in literals if rest.startswith(character)}
+    return {rest or "*" for rest in rests}
+
+
 def common_length(first: Sequence[object], second: Sequence[object]) -> int:
     """Returns the length of the longest start that both sequences share."""
     for index, (left, right) in enumerate(zip(first, second, strict=False)):

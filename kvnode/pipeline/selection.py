@@ -27,3 +27,11 @@ def unmatched_pattern(option: str, pattern: str, explanation: str) -> OptionErro
     """Like `nothing_selected`, with the remedy for a pattern that is not mistyped."""
     remedy = f"If it may match nothing, write {OPTIONAL}{pattern}"
     return nothing_selected(f"{option} '{pattern}'", f"{explanation}. {remedy}")
+
+
+def excludes_nothing_yet(pattern: str) -> str:
+    """Returns the summary's line for a pattern that the first import into a prefix has accepted."""
+    return (
+        f"the pattern '{pattern}' excludes no key, so check its spelling. If it may match nothing, "
+        f"write {OPTIONAL}{pattern}, or the next import is refused"
+    )

@@ -8,6 +8,7 @@ is refused otherwise. %(name)s is text, and [DEFAULT] is a section like any othe
 from __future__ import annotations
 
 import io
+import os
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -33,12 +34,22 @@ _COMMENT = re.compile(
     re.VERBOSE,
 )
 _OPENING_QUOTE = re.compile(r'(?<!\S)"')
-_WINDOWS_FOLDER = re.compile(r"(?:[A-Za-z]:|\.\.?|%\w+%|[^\\]*+\\(?:.*[^\s,;&|])?)\\")
+_WINDOWS_FOLDER = re.compile(
+    r"""(?: .*; )?  # the last of several
+    (?: (?: [A-Za-z]: | \.\.? | %\w+% | \\(?=\\[^\\]) )  # after a root, names may have spaces
+        (?: \\ (?: (?!\s-\S) [^\\/:;*?"<>|] )++ (?<![\s,&]) )*+
+      | [\w.-]*+ (?: \\ [\w.-]++ )++
+    ) \\""",
+    re.VERBOSE,
+)
 # A command's options and braces are no part of a name, as in `check --level=2 {args:all}`.
 _LIKE_ENTRY = re.compile(r"(?!-)(?:[^=:{( ]++| (?!-))++(?:(?<![<>!~])=(?!=)|:(?!//))")
 _SECTION_OF_PYTHON_TOOL = re.compile(
-    r"(?m)^\[(?:tox|testenv|(?:tool:)?pytest|flake8|options\.\w+)\b"
+    r"""(?: tox | testenv | flake8 ) (?: :.* )? | (?: tool: )? pytest
+    | options\. (?: entry_points | extras_require | (?: exclude_ )? package_data | data_files )""",
+    re.VERBOSE,
 )
+_FILES_OF_PYTHON_TOOLS = "tox.ini", "pytest.ini", "setup.cfg", ".flake8"
 """tox, pytest, flake8 and setuptools continue a value by indentation, and only by that."""
 
 _NOT_INI = "not INI: expected [SECTION] or NAME = VALUE; for a name without a value, write NAME ="
@@ -87,7 +98,8 @@ class _Statement:
 def parse(source: Input) -> Parsed:
     """Errors: FormatError."""
     parsed = Parsed()
-    values = _ValueReader(source)
+    is_python_file = os.path.basename(source.path) in _FILES_OF_PYTHON_TOOLS
+    values = _ValueReader(source, is_python_file)
     top: dict[str, Node] = {}
     sections: dict[str, Node] = {}
     entries = top
@@ -99,6 +111,8 @@ def parse(source: Input) -> Parsed:
                 reason = f"the section {name} is given twice; merge them, or remove one"
                 raise FormatError(line, reason)
             sections[name] = Node(MAP, entries, source.file, line)
+            is_for_python = is_python_file or bool(_SECTION_OF_PYTHON_TOOL.fullmatch(name))
+            values = _ValueReader(source, is_for_python)
         elif entry := _ENTRY.fullmatch(statement.text):
             try:
                 value = values.read(entry["separator"], entry["value"], statement)
@@ -165,11 +179,11 @@ def _through_triple_quotes(first: str, number: int, lines: Iterator[tuple[int, s
 
 
 class _ValueReader:
-    """Reads the values of one file."""
+    """Reads the values of one section. With `is_for_python`, it follows configparser."""
 
-    def __init__(self, source: Input) -> None:
+    def __init__(self, source: Input, is_for_python: bool) -> None:
         self._source = source
-        self._is_for_python = bool(_SECTION_OF_PYTHON_TOOL.search(source.text))
+        self._is_for_python = is_for_python
 
     def read(self, separator: str, written: str, statement: _Statement) -> str:
         """`written` follows the separator. Errors: _AmbiguousError, FormatError."""

@@ -29,7 +29,7 @@ from kvnode.client.recipes.key_types import key_type
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.changes import Change, Summary, count_changes
 from kvnode.pipeline.keys import Exclusions, printable
-from kvnode.pipeline.planning.stale_keys import NO_LEFTOVERS, Leftovers, find_leftovers
+from kvnode.pipeline.planning.stale_keys import NO_LEFTOVERS, Leftovers, LeftoverSearch
 from kvnode.pipeline.prefix_counts import maybe_count
 from kvnode.pipeline.recorded_past import Excerpt
 from kvnode.pipeline.source.contents import Record
@@ -41,6 +41,7 @@ from kvnode.pipeline.warning_lines import WarningLines
 _GUARD_OVERHEAD_BYTES = 32
 _STAYS_LEASED = "not written, and has a lease in the store, so it is deleted when that expires"
 _LOSES_LEASE = "leased in the store; writing it removes the lease"
+_IN_THE_WAY = "leased or excluded, so it stays, but readers may fail: {}"
 _LOSES_TYPES = (
     "{:,} of the values would not come back from an export as they were written, because this "
     "store keeps no types: it is etcd, or awaits `kvnode upgrade finish`; use --exact there"
@@ -143,9 +144,9 @@ def _keeps_metadata(store: Client | Excerpt) -> bool:
 def compare(
     records: Spool[Record], target: Target, reader: AnyReader, progress: Progress
 ) -> Comparison:
-    """Compares the source of an import, and without a prune also its outline."""
+    """Compares the source of an import, and its outline."""
     comparison = Comparison(records, target, reader, progress)
-    if target.prune or not target.outline:
+    if not target.outline:
         return comparison
     store = reader.client
     count = (
@@ -153,15 +154,16 @@ def compare(
     )
     if count == comparison.existing:  # as is usual, the prefix has no other keys
         return comparison
-    leftovers = find_leftovers(
+    search = LeftoverSearch(
         target.outline,
-        records,
         target.prefix,
         target.exclusions,
-        reader,
         may_delete=target.deletes_stale_keys,
         keeps_metadata=comparison.keeps_metadata(),
     )
+    leftovers = search.find(records, comparison.changes, reader)
+    if target.prune:  # it deletes all the others
+        leftovers = Leftovers([], {}, leftovers.protected)
     if leftovers == NO_LEFTOVERS:
         return comparison
     return Comparison(records, target, reader, progress, leftovers)
@@ -192,6 +194,8 @@ class Comparison:
         self._stale_keys = frozenset(leftovers.stale)
         self._guard_bytes = 0
         self._remarks = WarningLines(self._keys_per_remark)
+        for key, reason in leftovers.protected.items():
+            self._remark(key, _IN_THE_WAY.format(reason))
         self.keeps_metadata = cache(partial(_keeps_metadata, self.store))
         self._lost_types = 0
         done = 0
@@ -228,7 +232,7 @@ class Comparison:
                     yield stored
 
     def remarks(self) -> list[str]:
-        """Names the keys whose leases matter to the outcome."""
+        """Names the keys whose leases or exclusions matter to the outcome."""
         return self._remarks.lines()
 
     def warnings(self) -> list[str]:

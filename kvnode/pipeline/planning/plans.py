@@ -62,7 +62,7 @@ from kvnode.pipeline.planning.republishing import read_mapping
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
 from kvnode.pipeline.planning.rollback import Rollback
-from kvnode.pipeline.planning.stale_keys import check_contradictions, loses_data
+from kvnode.pipeline.planning.stale_keys import check_contradictions, count_losses
 from kvnode.pipeline.planning.writer import (
     ChangeWriter,
     check_atomic_patterns,
@@ -72,6 +72,7 @@ from kvnode.pipeline.planning.writer import (
 from kvnode.pipeline.prefix_counts import empty_prefix, maybe_count, prefix_hint, require_matches
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
+from kvnode.pipeline.selection import excludes_nothing_yet
 from kvnode.pipeline.source.contents import Record, SourceContents
 from kvnode.pipeline.source.environments import Environment
 from kvnode.pipeline.source.kinds import (
@@ -83,7 +84,6 @@ from kvnode.pipeline.source.kinds import (
     shape_of,
 )
 from kvnode.pipeline.source.options import OPTIONS_FILE, PathName, ReadOptions
-from kvnode.pipeline.source.outline import Outline
 from kvnode.pipeline.source.schema import Schema, load_schema
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import StoreReader, despite_compactions, open_reader
@@ -131,7 +131,8 @@ def plan(
         With this or `prune`, a file without keys is an error.
     exact, lists, json_depth: how nested data and files become keys, as for `Files`. With `exact`,
         every mapping is nested data, such as the result of `Mirror.nested(exact=True)`. By default,
-        a mapping gets the layout of the keys that already hold it, and keeps their types.
+        a mapping gets the layout of the keys that already hold it, and keeps their types. An
+        unchanged key also keeps its lease.
     skip_invalid: leave out invalid records, and list them in `Plan.skipped`.
     max_record_bytes: the size limit for a key plus its value, unless the source is a store.
     revision: compare with this revision instead of the current one. It may be a time, in any of
@@ -215,7 +216,9 @@ def _hold_back(
         require_matches(given, client, prefix, revision)
     if not is_first_import:
         require_matches(own, client, prefix, revision, option=f"{OPTIONS_FILE}: exclude")
-    return replace(contents, records=records, excluded=excluded), exclusions
+    unused = [*given.unmatched, *own.unmatched] if is_first_import else []
+    notes = [*contents.notes, *(excludes_nothing_yet(printable(pattern)) for pattern in unused)]
+    return replace(contents, records=records, excluded=excluded, notes=notes), exclusions
 
 
 def load_plan(client: Client, path: PathName, *, progress: Progress = no_progress) -> Plan:
@@ -624,7 +627,8 @@ class Plan:
         is_emptied = comparison.summary.deleted and not self._contents.records.item_count
         if not (safeguards.allow_empty_source or is_emptied):
             self._contents.refuse_empty(comparison.changes)
-        check_contradictions(comparison.contradictions)
+        may_prune = bool(self.prefix) and not self._target.has_skipped
+        check_contradictions(comparison.contradictions, may_prune)
         self._check_deletions(comparison, safeguards, deleted_before)
         if safeguards.atomic:
             check_atomic_size(comparison)
@@ -641,7 +645,7 @@ class Plan:
         limit, target, is_piped = safeguards.max_deletes, self._target, self._contents.piped
         own_limit = self._contents.max_deletes
         is_limited = limit is not None or own_limit is not None
-        deleted = deleted_before + _counted_deletions(comparison, target.outline, is_piped)
+        deleted = deleted_before + _counted_deletions(comparison, target, is_piped)
         existing = self._contents.records.item_count
         is_revert = self._comparison_type is Reversal
         if not is_revert:
@@ -670,12 +674,16 @@ class Plan:
         review_of(reviewed).check(comparison, atomic)
 
 
-def _counted_deletions(comparison: Comparison, outline: Outline, is_piped: bool) -> int:
-    if not (outline and comparison.summary.deleted):
+def _counted_deletions(comparison: Comparison, target: Target, is_piped: bool) -> int:
+    if not (target.outline and comparison.summary.deleted):
         return comparison.summary.deleted
-    deletions = (change for change in comparison.changes if change.action == "deleted")
-    keeps_metadata = comparison.keeps_metadata()
-    return sum(loses_data(deletion, outline, is_piped, keeps_metadata) for deletion in deletions)
+    return count_losses(
+        comparison.changes,
+        target.outline,
+        is_piped=is_piped,
+        keeps_metadata=comparison.keeps_metadata(),
+        keeps_values=target.skip_existing,
+    )
 
 
 def _outcome(result: Result, planned: int) -> str:

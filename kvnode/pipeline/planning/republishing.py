@@ -3,7 +3,8 @@
 A program may take `Mirror.nested()`, change one name, and publish the result. Python's data has
 lost much on the way: that a list was numbered, that 1.10 had a final zero, that `no` had no quotes.
 The store still knows all that. So the data gets the layout of the stored keys, unless the program
-names one, and a key stays as it is if Python reads it as the program's value.
+names one, and a key stays as it is if Python reads it as the program's value. It then keeps its
+lease too, because `nested` also returns the keys of running services.
 """
 
 from __future__ import annotations
@@ -21,12 +22,15 @@ from kvnode.client.recipes.key_codec import TOP, Codec, Entry, Path, escape_name
 from kvnode.client.recipes.key_types import EXACT, GUESS, ITEM, TEXT, KeyType, key_type
 from kvnode.client.recipes.nested_data import PYTHON_TYPES
 from kvnode.client.recipes.spellings import is_json
-from kvnode.pipeline.keys import Exclusions
+from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.source.contents import Record, SourceContents
 from kvnode.pipeline.source.kinds import is_nested, read_source
 from kvnode.pipeline.source.options import ReadOptions
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import AnyReader
+from kvnode.pipeline.warning_lines import WarningLines
+
+_KEEPS_LEASE = "unchanged, so it keeps its lease, and is deleted when that expires"
 
 
 def read_mapping(
@@ -42,13 +46,25 @@ def read_mapping(
         return read_source(data, exclusions, options)
     contents = read_source(data, exclusions, options)
     choose = _choose_value if is_nested(data, options.layout.codec.exact) else _choose_text
-    records = Spool(list[Record])
+    records, leased = Spool(list[Record]), WarningLines()
     for page in contents.records.pages():
         found = reader.find([record.key for record in page])
-        records.extend(
-            [choose(found[new.key], new, codec) if new.key in found else new for new in page]
-        )
-    return replace(contents, records=records)
+        chosen = []
+        for new in page:
+            stored = found.get(new.key)
+            record = choose(stored, new, codec) if stored else new
+            if stored and stored.lease and _is_same(stored, record):
+                leased.add(printable(record.key), _KEEPS_LEASE)  # a write would remove the lease
+            else:
+                chosen.append(record)
+        records.extend(chosen)
+    leased_count = contents.records.item_count - records.item_count
+    notes = [*contents.notes, *leased.lines()]
+    return replace(contents, records=records, leased=leased_count, notes=notes)
+
+
+def _is_same(stored: Entry, new: Entry) -> bool:
+    return stored.value == new.value and stored.metadata == new.metadata
 
 
 def _keys_of_tree(data: Mapping[Any, Any], prefix: bytes, reader: AnyReader) -> Iterator[Entry]:
@@ -114,7 +130,7 @@ def _with_stored_layout(options: ReadOptions, entries: Iterable[Entry]) -> ReadO
 
 def _choose_value(stored: Entry, new: Record, codec: Codec) -> Record:
     """Returns the record for a value of nested data."""
-    if (stored.value, stored.metadata) == (new.value, new.metadata):
+    if _is_same(stored, new):
         return new
     # A program that asks for exact keys gets them, even in place of others that read alike.
     is_exact = key_type(stored.metadata).kind == EXACT if stored.metadata else is_json(stored.value)
@@ -126,8 +142,8 @@ def _choose_value(stored: Entry, new: Record, codec: Codec) -> Record:
 
 
 def _choose_text(stored: Entry, new: Record, codec: Codec) -> Record:
-    """Returns the record for a value of a flat mapping. As after a put, a text stays a text."""
-    if not stored.metadata:
+    """Returns the record for a value of a flat mapping. A text stays a text."""
+    if _is_same(stored, new):
         return new
     old = _python_value(stored, codec)
     if new.value == (old.encode() if isinstance(old, str) else old):
@@ -137,6 +153,8 @@ def _choose_text(stored: Entry, new: Record, codec: Codec) -> Record:
         kind = GUESS
     elif kind == EXACT and not new.value.startswith(b'"'):
         kind = TEXT  # a flat mapping is written unchanged, so its text gets no quotes
+    elif kind == GUESS and not isinstance(_python_value(new, codec), str | ValueError):
+        kind = TEXT  # the old text needed no metadata, but 80 does
     return structs.replace(new, metadata=KeyType(kind, levels).encode())
 
 

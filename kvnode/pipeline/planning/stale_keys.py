@@ -7,113 +7,234 @@ Such a key is *stale*. It is one of these:
     a {}, [] or null where the source now has a folder   resources, after `resources: {cpu: 1}`
 
 Any other key that contradicts the source's `Outline` may be someone's data, so the import refuses.
-Leased and excluded keys belong to someone else, and are left alone.
+Leased and excluded keys belong to someone else. They stay, and the summary names those in the way.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from itertools import chain
 from typing import NamedTuple
 
 from kvnode.base.text.long_lists import first_lines
 from kvnode.client.messages import prefix_range
-from kvnode.client.recipes.key_types import ITEM, key_type
+from kvnode.client.recipes.key_codec import Codec, Path
+from kvnode.client.recipes.key_types import CONTINUED
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.changes import Change
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.keys import Exclusions, printable
+from kvnode.pipeline.planning.list_items import StoredLists, without_padding
 from kvnode.pipeline.source.contents import Record
-from kvnode.pipeline.source.outline import INDEX, Outline
-from kvnode.pipeline.store_reader import AnyReader
+from kvnode.pipeline.source.outline import INDEX, Outline, is_path
+from kvnode.pipeline.source.setting_names import readings_of, setting_of
+from kvnode.pipeline.store_reader import AnyReader, StoreReader
+
+_NO_MAP = "in the source, {} is no map"
+_NO_LIST = "in the source, {} is no list"
+_NO_SUCH_ITEM = "in the source, {} is a list without such an item"
 
 
 class Leftovers(NamedTuple):
-    """The sorted keys to delete, and each contradicting key with the name that it contradicts."""
+    """The stored keys that the source lacks, but has no place for.
+
+    stale: the sorted keys to delete.
+    contradictions: each key that stops the import, with the reason.
+    protected: the same for leased and excluded keys, which don't stop it.
+    """
 
     stale: list[bytes]
-    contradictions: dict[bytes, bytes]
+    contradictions: dict[bytes, str]
+    protected: dict[bytes, str]
 
 
-NO_LEFTOVERS = Leftovers([], {})
+NO_LEFTOVERS = Leftovers([], {}, {})
 
 
-def check_contradictions(contradictions: dict[bytes, bytes]) -> None:
-    """Raises PipelineError if `Leftovers` has any."""
+def check_contradictions(contradictions: dict[bytes, str], may_prune: bool) -> None:
+    """Raises PipelineError if `Leftovers` has any. `may_prune` is whether --prune can be added."""
     if contradictions:
         heading = (
             "stored keys would contradict the source, so that no reader could build its tree; "
-            "delete them, or add --prune, which deletes all keys that the source lacks"
+            "delete them"
         )
-        lines = first_lines(_describe(key, name) for key, name in sorted(contradictions.items()))
+        if may_prune:
+            heading += ", or add --prune, which deletes all keys that the source lacks"
+        pairs = sorted(contradictions.items())
+        lines = first_lines(f"the key {printable(key)}: {reason}" for key, reason in pairs)
         raise PipelineError("\n".join([heading, *lines]))
 
 
-def find_leftovers(
-    outline: Outline,
-    records: Iterable[Record],
-    prefix: bytes,
-    exclusions: Exclusions,
-    reader: AnyReader,
-    *,
-    may_delete: bool,
-    keeps_metadata: bool,
-) -> Leftovers:
-    """Reads the keys at and below the names of an outline. Errors: those of `reader`."""
-    stale, contradictions = set(), {}
-    for stored in _candidates(outline, reader):
-        key = stored.key
-        if stored.lease or key in exclusions:
-            continue
+@dataclass(frozen=True)
+class LeftoverSearch:
+    """Compares the stored keys of a prefix with an outline.
+
+    may_delete: whether stale keys can be deleted. Otherwise they must fit the source.
+    """
+
+    outline: Outline
+    prefix: bytes
+    exclusions: Exclusions
+    may_delete: bool
+    keeps_metadata: bool
+
+    def find(
+        self, records: Iterable[Record], changes: Iterable[Change], reader: AnyReader
+    ) -> Leftovers:
+        """`changes` are those of the source's `records`. Errors: those of `reader`."""
+        outline = self.outline
+        candidates = {stored.key: stored for stored in _candidates(outline, reader)}
+        lists = StoredLists(outline, candidates)
+        stale, faults = set(), {}
+        for key, stored in candidates.items():
+            if outline.has_value(key):
+                continue
+            if self.may_delete and not self._is_protected(stored) and self._is_stale(stored, lists):
+                stale.add(key)
+            elif reason := self._contradiction(stored, lists):
+                faults[key] = stored, reason
+        for stored, reason in self._other_spellings(changes, reader):
+            if stored.key not in stale:
+                faults.setdefault(stored.key, (stored, reason))
+
+        if stale or faults:
+            for record in records:  # the outline doesn't know the rows of tables
+                stale.discard(record.key)
+                faults.pop(record.key, None)
+        leftovers = Leftovers(sorted(stale), {}, {})
+        for key, (stored, reason) in sorted(faults.items()):
+            found = leftovers.protected if self._is_protected(stored) else leftovers.contradictions
+            found[key] = reason
+        return leftovers
+
+    def _is_protected(self, stored: KeyValue) -> bool:
+        return bool(stored.lease) or stored.key in self.exclusions
+
+    def _is_stale(self, stored: KeyValue, lists: StoredLists) -> bool:
+        key, value, metadata = stored.key, stored.value, stored.metadata
         # Only its metadata tells a bare `resources:` from an empty text.
-        is_empty_text = keeps_metadata and not (stored.value or stored.metadata)
-        is_item = outline.list_length(key) is not None
-        is_placeholder = outline.is_placeholder(key, stored.value, stored.metadata)
-        is_stale = is_item or key in outline.removed or (is_placeholder and not is_empty_text)
-        if is_stale and may_delete:
-            stale.add(key)
-        elif name := outline.contradicted_name(key, stored.metadata, prefix):
-            # A former item that must stay still fits its list, unless that has become a value.
-            has_value = name in outline.leaves and name not in outline.removed
-            if has_value or name == key or not is_item:
-                contradictions[key] = name
-    if stale or contradictions:
-        for record in records:
-            stale.discard(record.key)
-            contradictions.pop(record.key, None)
-    return Leftovers(sorted(stale), contradictions)
+        is_empty_text = self.keeps_metadata and not (value or metadata)
+        return (
+            key in self.outline.removed
+            or (self.outline.is_placeholder(key, value, metadata) and not is_empty_text)
+            or any(item.length is not None for item in lists.items(key, metadata))
+        )
+
+    def _contradiction(self, stored: KeyValue, lists: StoredLists) -> str:
+        """Returns why a key can't stay beside the source's keys, or "" if it can."""
+        outline, key = self.outline, stored.key
+        if key in outline.folders:
+            return "the source has keys below it"
+        items = {item.start: item for item in lists.items(key, stored.metadata)}
+        for index in INDEX.finditer(key):
+            name = key[: index.start()]
+            if name + b"[" in outline.lists and name + b"[" not in items:
+                return _NO_SUCH_ITEM.format(printable(name))
+
+        parts, roles = Codec(self.prefix).path_of(key, stored.metadata)
+        for end in range(1, len(parts)):
+            name = self.prefix + b"/".join(parts[:end])
+            item = items.get(name + b"/")
+            fits = item is not None and lists.fits(item)
+            if name in outline.removed:  # a layer's null removes by the key, whatever the names
+                if name in outline.leaves and not fits:
+                    return _NO_MAP.format(printable(name))
+            elif roles[end] == CONTINUED:  # this slash is only a part of a name
+                continue
+            elif name in outline.leaves:
+                # Only the metadata of api/x can tell `/api: {x: 1}` from the name /api/x.
+                if name not in outline.paths or is_path(Path(parts[:end], roles[:end])):
+                    return _NO_MAP.format(printable(name))
+            elif name in outline.folders:
+                if name + b"/" in outline.lists:
+                    if not fits:
+                        return _NO_SUCH_ITEM.format(printable(name))
+                elif item and (item.is_recorded or self._has_unmarked_lists):
+                    return _NO_LIST.format(printable(name))
+        return ""
+
+    @property
+    def _has_unmarked_lists(self) -> bool:
+        """Whether readers take any folder with the names 0, 1 and so on for a list."""
+        return self.outline.list_form != "json" and not self.keeps_metadata
+
+    def _other_spellings(
+        self, changes: Iterable[Change], reader: AnyReader
+    ) -> Iterator[tuple[KeyValue, str]]:
+        """Yields each stored key that a new key of the source would spell in another way.
+
+        If both are stored already, their readers have evidently told them apart.
+        """
+        outline, prefix = self.outline, self.prefix
+        added = {
+            setting_of(change.key.removeprefix(prefix))
+            for change in changes
+            if change.previous is None
+            and change.key in outline.leaves
+            and change.key not in outline.paths
+        }
+        by_reading = {reading: name for name in sorted(added) for reading in readings_of(name)}
+        # All spellings of a setting have the same first letter.
+        letters = {letter for name in added for letter in (name[:1].lower(), name[:1].upper())}
+        ranges = dict(prefix_range(prefix + letter) for letter in letters if letter)
+        key_reader = StoreReader(reader.client, reader.revision, keys_only=True)
+        for stored in chain.from_iterable(key_reader.pages_around([], ranges, skips_denied=True)):
+            own = setting_of(stored.key.removeprefix(prefix))
+            for reading in readings_of(own):
+                name = by_reading.get(reading, own)
+                if name != own and not outline.has_value(stored.key):
+                    yield stored, f"the source spells this setting {printable(prefix + name)}"
 
 
-def loses_data(deletion: Change, outline: Outline, is_piped: bool, keeps_metadata: bool) -> bool:
-    """Returns whether a deletion counts toward the limit on deletes.
+def count_losses(
+    changes: Iterable[Change],
+    outline: Outline,
+    *,
+    is_piped: bool,
+    keeps_metadata: bool,
+    keeps_values: bool,
+) -> int:
+    """Returns how many of the deletions count toward the limit on deletes.
 
     A list that only gets shorter is an ordinary edit. But a file may have been cut off before the
-    first item, and a pipe may have broken after any. And the key must have been an item: otherwise
-    `users: [x]` with numbered lists could delete users/1001 and all its like, past any limit.
+    first item or inside one, and a pipe may have broken anywhere.
+
+    keeps_values: whether existing values must stay. A padded item then loses its own to the
+        source's if its key changes from l/0 to l/00.
     """
-    if outline.is_placeholder(deletion.key, deletion.previous or b"", deletion.previous_metadata):
-        return False
-    was_item = (
-        not keeps_metadata
-        or ITEM in key_type(deletion.previous_metadata).levels
-        or INDEX.search(deletion.key)
-    )
-    return is_piped or not (was_item and outline.list_length(deletion.key))
+    deletions, stored_keys = [], outline.leaves - outline.removed
+    for change in changes:
+        if change.value is None:
+            deletions.append(change)
+            stored_keys.add(change.key)
+        elif change.previous is None:
+            stored_keys.discard(change.key)
+    lists = StoredLists(outline, stored_keys)
+    has_items = outline.list_form != "json" and not keeps_values
+    rewritten = set(map(without_padding, outline.leaves - outline.removed)) if has_items else set()
+
+    def is_loss(deletion: Change) -> bool:
+        key, metadata = deletion.key, deletion.previous_metadata
+        if outline.is_placeholder(key, deletion.previous or b"", metadata):
+            return False
+        return is_piped or not any(
+            item.is_past_the_end or (item.length and without_padding(key) in rewritten)
+            for item in lists.items(key, metadata)
+            if item.is_recorded or not keeps_metadata
+        )
+
+    return sum(map(is_loss, deletions))
 
 
 def _candidates(outline: Outline, reader: AnyReader) -> Iterator[KeyValue]:
     """Yields at least the keys that an outline says something about, some of them twice."""
     items = dict(map(prefix_range, outline.lists))
     below = dict(prefix_range(key + sign) for key in outline.leaves for sign in (b"/", b"["))
+    below |= {key + b"/0": key + b"/:" for key in outline.folders}  # the colon follows the digits
     # An import needs permission only for its own keys, and for the items of its lists.
     pages = chain(
         reader.pages_around([], items),
         reader.pages_around(sorted(outline.folders | outline.removed), below, skips_denied=True),
     )
     return chain.from_iterable(pages)
-
-
-def _describe(key: bytes, name: bytes) -> str:
-    if key == name:
-        return f"the key {printable(key)}: the source has keys below it"
-    return f"the key {printable(key)}: in the source, {printable(name)} is no map"

@@ -5,17 +5,21 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 
 from kvnode.pipeline.errors import Problem
+from kvnode.pipeline.formats.detection import SETTINGS
 from kvnode.pipeline.formats.reading import Allowance
+from kvnode.pipeline.formats.spring_profiles import is_for_another_profile, profile_of_file
+from kvnode.pipeline.keys import patterns_below
 from kvnode.pipeline.selection import OPTIONAL, nothing_selected
 from kvnode.pipeline.source.contents import SourceContents
 from kvnode.pipeline.source.finding.listing import Listing, Root, list_files
 from kvnode.pipeline.source.finding.search import Found, unreadable
-from kvnode.pipeline.source.options import STDIN, Files, ReadOptions
+from kvnode.pipeline.source.options import NO_OPTIONS, STDIN, Files, ReadOptions
 from kvnode.pipeline.source.parsing.file_parser import EXTRACT_ROWS
 from kvnode.pipeline.source.parsing.parsed_files import parse_files
-from kvnode.pipeline.source.problems import FatalProblem
+from kvnode.pipeline.source.problems import FatalProblem, SourceFile
 from kvnode.pipeline.source.stages import Part, collect, finish
 
 _NO_KEYS = "it has no keys, as after a failed command, so repair it"
@@ -56,12 +60,13 @@ def read_files(files: Files, options: ReadOptions, root: Root | None = None) -> 
         _require_table(files, collected.parts)
         _require_profiles(files, listing, collected.parts)
 
+    problems += _files_of_other_profiles(readable)
     contents = finish(collected, options, allowance, problems)
     return replace(
         contents,
         paths=[os.path.realpath(path) for path in listing.paths if path != STDIN],
         piped=listing.is_piped,
-        exclude=_patterns_to_exclude(listing, options),
+        exclude=_patterns_to_exclude(listing, collected.files, options),
         empty_parts=empty_parts,
         empty_values=_empty_values(contents, readable) if files.format == "files" else {},
     )
@@ -71,6 +76,17 @@ def _refused_files(listing: Listing) -> Iterator[Problem]:
     for found in listing.files:
         if found.refusal:
             yield unreadable(found.path, f"{found.refusal}; {listing.how_to_ignore(found)}")
+
+
+def _files_of_other_profiles(files: list[Found]) -> Iterator[Problem]:
+    """Among several named files, application-prod.yml would give its values to the profile dev."""
+    for found in files if len(files) > 1 else ():
+        if not found.name and is_for_another_profile(found.path, found.shape.profiles):
+            reason = (
+                f"it is for the profile {profile_of_file(found.path)}, which is not chosen; "
+                "don't name it, or add that profile to --documents"
+            )
+            yield FatalProblem(found.path, 0, reason)
 
 
 def _is_empty_table(part: Part) -> bool:
@@ -112,16 +128,38 @@ def _require_profiles(files: Files, listing: Listing, parts: list[Part]) -> None
     needs_none = not (known or files.shape.profiles or listing.is_whole)
     if needs_none or not parts:
         return
-    stems = tuple(os.path.splitext(part.file.path)[0] for part in parts)
+    of_files = {profile_of_file(part.file.path) for part in parts}
     for profile in dict.fromkeys(name for found in listing.files for name in found.shape.profiles):
-        if profile not in known and not any(stem.endswith(f"-{profile}") for stem in stems):
+        if profile not in known and profile not in of_files:
             others = ", ".join(sorted(known)) or "none"
             explanation = f"no document is for the profile {profile}; the source has {others}"
             raise nothing_selected("--documents", explanation)
 
 
-def _patterns_to_exclude(listing: Listing, options: ReadOptions) -> list[str]:
-    """A named file need not have the keys of its folder's patterns, unless it is to prune."""
-    if listing.is_whole or options.prune:
-        return listing.exclude
-    return [OPTIONAL + pattern.removeprefix(OPTIONAL) for pattern in listing.exclude]
+def _patterns_to_exclude(
+    listing: Listing, files: list[SourceFile], options: ReadOptions
+) -> list[str]:
+    """A folder's patterns are written for the keys of the whole folder.
+
+    A named file need not have those keys, unless it is to prune. And its keys lack its name, so for
+    db.yml, the pattern db/pw must also exclude pw.
+    """
+    named_settings = [
+        file.path
+        for file in files
+        if not file.name
+        and file.format in SETTINGS
+        and (file.shape or NO_OPTIONS).file_names is not False
+    ]
+    patterns = []
+    for path, folder in listing.folders.items():
+        stems = [Path(file).stem for file in named_settings if os.path.dirname(file) == path]
+        for pattern in folder.options.exclude:
+            bare = pattern.removeprefix(OPTIONAL)
+            shorter = {
+                rest for stem in stems for rest in patterns_below(stem, bare, options.prefix)
+            }
+            may_be_unused = shorter or not (listing.is_whole or options.prune)
+            patterns.append(OPTIONAL + bare if may_be_unused else pattern)
+            patterns += [OPTIONAL + rest for rest in sorted(shorter - {bare})]
+    return patterns

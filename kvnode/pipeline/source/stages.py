@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from kvnode.client.recipes.key_codec import TOP
+from kvnode.client.recipes.key_codec import TOP, Codec
 from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats import tree
 from kvnode.pipeline.formats.reading import Allowance, FormatError
@@ -112,7 +112,7 @@ def finish(
     if options.override:
         combined = _merge_parts(collected, options, allowance)
     else:
-        combined = _join_parts(collected)
+        combined = _join_parts(collected, options.layout.codec)
     problems = [*other_problems, *collected.problems, *combined.problems]
     check_problems(problems, options.skip_invalid)
 
@@ -183,11 +183,11 @@ def _add_valid(
     return invalid
 
 
-def _join_parts(collected: Collected) -> _Combined:
+def _join_parts(collected: Collected, codec: Codec) -> _Combined:
     """Without --override, the parts stand side by side, and must not overlap."""
     parts, files = collected.parts, collected.files
     outline = union([outline for part in parts for outline in part.outlines])
-    problems = [*collisions.values_at_folders(outline, collected.records, files)]
+    problems = [*collisions.values_at_folders(outline, collected.records, files, codec)]
     trees = [
         document.tree for part in parts for document in part.documents if document.root.is_document
     ]

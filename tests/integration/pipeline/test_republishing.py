@@ -114,3 +114,24 @@ def test_pairs_replace_the_types(store: StoreUnderTest) -> None:
     data = imported(store, 'pin: "80"')
     assert changed_names(store, data.items()) == {"pin"}
     assert nested(store) == {"pin": 80}
+
+
+@on_one_store
+@pytest.mark.parametrize("text", ["name: shop", "name: shop\nport: 80"])
+def test_an_unchanged_key_keeps_its_lease(store: StoreUnderTest, text: str) -> None:
+    lease = store.client.grant(600).id
+    store.client.put("/p/leader", "a", lease=lease)
+    data = imported(store, text) | {"name": "store"}
+    assert "keeps its lease" in pipeline.plan(store.client, data, prefix="/p/").notes[0]
+    assert changed_names(store, data, prune=True) == {"name"}
+    assert store.client.range("/p/leader").kvs[0].lease == lease
+    assert changed_names(store, data | {"leader": "b"}) == {"leader"}
+    assert not store.client.range("/p/leader").kvs[0].lease
+
+
+@on_one_store
+@pytest.mark.parametrize("text", ["80", "true", "null", "[1]"])
+def test_a_text_without_metadata_stays_a_text(store: StoreUnderTest, text: str) -> None:
+    data = imported(store, "a: x\nb: y") | {"b": text}
+    assert changed_names(store, data) == {"b"}
+    assert nested(store) == data

@@ -18,7 +18,7 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_layers_with_the_names_of_different_variables() -> None:
-    write_files(".", {"a.yml": "jdk11: a\nmax-size: 1", "b.yml": "jdk-11: b\nmaxSize: 2"})
+    write_files(".", {"a.yml": "jdk11: a\nuser.name: 1", "b.yml": "jdk-11: b\nusername: 2"})
     assert validate(["a.yml", "b.yml"], override=True).keys == 4
 
 

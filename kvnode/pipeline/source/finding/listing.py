@@ -91,11 +91,6 @@ class Listing:
     folders: dict[str, _Folder]
 
     @property
-    def exclude(self) -> list[str]:
-        """The patterns to exclude that the folders set."""
-        return [pattern for folder in self.folders.values() for pattern in folder.options.exclude]
-
-    @property
     def is_piped(self) -> bool:
         """Whether a file is a pipe, whose writer may have failed unnoticed."""
         return any(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 
 from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats.reading import FormatError
@@ -11,9 +12,9 @@ from kvnode.pipeline.formats.tree import NULL
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.source.layers.levels import Entry
 from kvnode.pipeline.source.layers.merging import Merged
-from kvnode.pipeline.source.outline import INDEX, is_path
+from kvnode.pipeline.source.outline import is_path
 from kvnode.pipeline.source.problems import SourceFile, fatal_at
-from kvnode.sidecar.variables import variable_name
+from kvnode.pipeline.source.setting_names import Reading, may_be_alike, readings_of, setting_of
 
 _WORDS_OF_DEFAULTS = {"base", "common", "default", "defaults", "values"}
 _WORDS_OF_EXAMPLES = {"dist", "example", "sample", "template"}
@@ -34,28 +35,30 @@ def check_spellings(merged: Merged, files: Sequence[SourceFile]) -> Iterator[Pro
     if len(merged.layers) == 1:
         return
     first_layers: dict[bytes, int] = {}  # by spelling
-    stored: dict[bytes, tuple[bytes, Entry]] = {}  # the first that remains, by its variable
-    for number, layer in enumerate(merged.layers):
-        for entry in layer:
-            if is_path(entry.path):
-                continue
-            spelling = INDEX.split(b"/".join(entry.path.parts), maxsplit=1)[0]
-            first_layers.setdefault(spelling, number)
-            variable = variable_name(spelling)
-            remains = merged.top.find(entry.path.parts).value is not None
-            if variable not in stored:
-                if remains:
-                    stored[variable] = spelling, entry
-                continue
-            other_spelling, other = stored[variable]
-            has_effect = remains or entry.node.kind is NULL
-            if has_effect and first_layers[other_spelling] != first_layers[spelling]:
+    spellings = [
+        [setting_of(b"/".join(entry.path.parts)) for entry in layer] for layer in merged.layers
+    ]
+    for number, of_layer in reversed([*enumerate(spellings)]):
+        first_layers |= dict.fromkeys(of_layer, number)
+    if not may_be_alike(first_layers):
+        return
+    stored: dict[Reading, tuple[bytes, Entry]] = {}  # the first that remains
+    for spelling, entry in zip(chain(*spellings), chain(*merged.layers), strict=True):
+        remains = merged.top.find(entry.path.parts).value is not None
+        if is_path(entry.path) or not (remains or entry.node.kind is NULL):
+            continue
+        for reading in readings_of(spelling):
+            if remains:
+                stored.setdefault(reading, (spelling, entry))
+            other_spelling, other = stored.get(reading, (spelling, entry))
+            if first_layers[other_spelling] != first_layers[spelling]:
                 reason = (
                     f"{printable(spelling)} would not override {printable(other_spelling)} from "
                     f"{files[other.node.file].place(other.node)}, although programs take them for "
                     "one setting; write both in the same way, or both in one file"
                 )
                 yield fatal_at(files, entry.node, reason)
+                break
 
 
 def check_order(
@@ -87,7 +90,7 @@ def _doubt_about_order(first: SourceFile, second: SourceFile) -> str:
 
     # Named files are in order. But a shell's * puts app-prod.yml before app.yml.
     are_named_siblings = not first.name and folder == second.path.removesuffix(b)
-    if are_named_siblings and _is_more_general(b, a):
+    if are_named_siblings and _words(b) - _WORDS_OF_DEFAULTS < _specific_words(a):
         return f"{advice}. If this order is meant, write ./ before one of the paths"
     return ""
 
@@ -110,5 +113,9 @@ def _is_more_general(first: str, second: str) -> bool:
 
 
 def _specific_words(name: str) -> set[str]:
+    return _words(name) - _WORDS_OF_DEFAULTS - _WORDS_OF_EXAMPLES
+
+
+def _words(name: str) -> set[str]:
     stem = _DATE.sub("-", re.sub(r"\.\w+$", "", name))
-    return set(re.findall(r"[^\W_]+", stem.lower())) - _WORDS_OF_DEFAULTS - _WORDS_OF_EXAMPLES
+    return set(re.findall(r"[^\W_]+", stem.lower()))

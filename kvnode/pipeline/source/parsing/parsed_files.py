@@ -7,7 +7,6 @@ the prefix. A file that is named by itself gives only port.
 from __future__ import annotations
 
 import os
-import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
@@ -18,7 +17,7 @@ from typing import NamedTuple
 from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats import detection, jsonl, tree
 from kvnode.pipeline.formats.reading import Allowance, FormatError, Row
-from kvnode.pipeline.formats.spring_profiles import choose_documents
+from kvnode.pipeline.formats.spring_profiles import choose_documents, is_for_another_profile
 from kvnode.pipeline.formats.tree import LIST, MAP, NULL, Node
 from kvnode.pipeline.source.decoding.content import Content, read_content
 from kvnode.pipeline.source.decoding.text import Text
@@ -38,7 +37,6 @@ from kvnode.pipeline.source.problems import (
 from kvnode.pipeline.source.records.rows import Batch, batches_of
 
 _MERGE_SECTIONS = "the second would drop the keys below the first, so merge them, or remove one"
-_PROFILE_FILE = re.compile(r"(?:.*/)?(?:application|bootstrap)-([^/]+)\.\w+")
 
 
 class Document(NamedTuple):
@@ -131,7 +129,8 @@ def parse_documents(
             check_name(stem, 0, stem)
         file, all_roots, problems = _parse(text, file, options, allowance)
         roots, profiles = choose_documents(all_roots, shape.documents)
-        if _is_for_another_profile(file.name, shape):
+        # As in Spring, a folder's application-dev.yml must not be mixed into the keys for prod.
+        if shape.file_names is False and is_for_another_profile(file.name, shape.profiles):
             roots = []
         documents = [_document(root, folders, file.format, shape) for root in roots]
     except FormatError as error:
@@ -180,13 +179,6 @@ def _parse(
         entries[name] = earlier  # the later one is the record that may be skipped
     allowance.owe(PROBLEM_BYTES * len(errors))
     return file, parsed.roots, [file.problem(error, options.skip_invalid) for error in errors]
-
-
-def _is_for_another_profile(name: str, shape: Shape) -> bool:
-    """As in Spring, a folder's application-dev.yml must not be mixed into the keys for prod."""
-    named = _PROFILE_FILE.fullmatch(name)
-    has_shared_keys = shape.file_names is False
-    return bool(named and has_shared_keys and shape.profiles and named[1] not in shape.profiles)
 
 
 def _has_entries(root: Node, format: str) -> bool:

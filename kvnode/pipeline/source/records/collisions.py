@@ -7,6 +7,7 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
+from kvnode.client.recipes.key_codec import Codec
 from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.formats.reading import Allowance
@@ -79,7 +80,7 @@ class Duplicates:
 
 
 def values_at_folders(
-    outline: Outline, records: Iterable[Record], files: Sequence[SourceFile]
+    outline: Outline, records: Iterable[Record], files: Sequence[SourceFile], codec: Codec
 ) -> Iterator[Problem]:
     """Refuses `db: off` beside `db: {port: 80}`, of which no reader could build a tree."""
     keys = outline.leaves & outline.folders
@@ -88,9 +89,16 @@ def values_at_folders(
         if record.key in keys:
             values[record.key] = record
         for key in [key for key in values if record.key.startswith(key + b"/")]:
+            names = _names(values[key], codec)
+            if key in outline.paths and _names(record, codec)[: len(names)] != names:
+                continue  # such as /api/users beside /api
             what, advice = f"the name {printable(key)}", REMOVE_OR_OVERRIDE
             first, second = sorted((values.pop(key), record), key=attrgetter("file"))
             yield fatal_at(files, second, _given_twice(what, first, second, advice, files))
+
+
+def _names(record: Record, codec: Codec) -> list[bytes]:
+    return codec.names(codec.path_of(record.key, record.metadata))
 
 
 def _given_twice(

@@ -43,7 +43,7 @@ def encode_settings(
     codec = layout.codec
     has_numbered_lists = codec.lists != "json"
     empty_map = "{}" if layout.empty_map is None else layout.empty_map
-    outline = Outline(empty_map=empty_map.encode())
+    outline = Outline(empty_map=empty_map.encode(), list_form=codec.lists)
     records, lists, unfit = [], [], []
     for path, node, is_folder, depth in settings:
         if not is_folder:
@@ -53,8 +53,8 @@ def encode_settings(
                 unfit.append(error)
                 continue
             records.append(Record(key, value, node.file, node.line, node.column, metadata))
-            if not is_path(path):
-                outline.leaves.add(key)
+            if is_path(path):
+                outline.paths.add(key)
             if has_numbered_lists and (node.kind is NULL or node.value == []):
                 outline.lists[key + b"/"] = 0
         else:
@@ -63,17 +63,17 @@ def encode_settings(
                 outline.lists[key + b"/"] = len(node.value)
                 if node.value:
                     lists.append((key, node))
-            if (node.value or node.kind is LIST) and not is_path(path):
+            if (node.value or node.kind is LIST) and path.parts:
                 outline.folders.add(key)
 
-    for name, length in indexed_lists([record.key for record in records]).items():
+    outline.leaves.update([record.key for record in records])
+    for name, length in indexed_lists(outline.leaves).items():
         outline.lists[name + b"["] = length
         outline.folders.add(name)
     for path in removed:
         key = codec.key(path)
         outline.removed.add(key)
-        if not is_path(path):
-            outline.leaves.add(key)
+        outline.leaves.add(key)
         if has_numbered_lists:
             outline.lists[key + b"/"] = 0
     return Encoded(records, outline, lists, unfit)

@@ -15,8 +15,8 @@ from kvnode.pipeline.formats.reading import Allowance, FormatError
 from tests.support.files.pipeline_sources import write_files
 
 
-def read(text: str, **options: bool) -> dict:
-    parsed = ini_files.parse(tree.Input(text, "a.ini", 0, Allowance(), **options))
+def read(text: str, path: str = "a.ini", **options: bool) -> dict:
+    parsed = ini_files.parse(tree.Input(text, path, 0, Allowance(), **options))
     if parsed.invalid:
         raise parsed.invalid[0]
     return tree.plain(parsed.roots[0], str) if parsed.roots else {}
@@ -46,6 +46,8 @@ def refusal(text: str, **options: bool) -> str:
         ("\\\\host\\my share\\", "\\\\host\\my share\\"),
         ("%APPDATA%\\", "%APPDATA%\\"),
         ("..\\", "..\\"),
+        ("logs\\app\\", "logs\\app\\"),
+        ("C:\\a;D:\\R&D - old\\", "C:\\a;D:\\R&D - old\\"),
         ('"C:\\data\\"', "C:\\data\\"),
         (r'"\\host\share"', r"\\host\share"),
         (r'"C:\My App\a.exe" --verbose', r'"C:\My App\a.exe" --verbose'),
@@ -99,7 +101,19 @@ def test_triple_quotes_that_are_not_closed() -> None:
     assert read('a = """one"""\nb = 2') == {"a": "one", "b": "2"}
 
 
-@pytest.mark.parametrize("first", ["one ", "one,", "logs", "C:\\a.exe ", "C:\\a\\;"])
+@pytest.mark.parametrize(
+    "first",
+    [
+        "one ",
+        "one,",
+        "logs",
+        "C:\\a.exe ",
+        "C:\\a\\;",
+        "sed s/\\./x/",
+        "echo a\\nb",
+        "C:\\a.exe --x",
+    ],
+)
 @pytest.mark.parametrize("second", ["two = 2", "  two", "# a note\ntwo = 2"])
 def test_a_backslash_that_may_continue_the_line(first: str, second: str) -> None:
     assert "join the lines, or put the value in quotes" in refusal(f"a = {first}\\\n{second}")
@@ -131,6 +145,12 @@ markers =
     owner = configparser.RawConfigParser()
     owner.read_string(text)
     assert read(text) == {name: dict(owner[name]) for name in owner.sections()}
+
+
+def test_the_name_of_a_file_may_show_that_all_its_sections_are_for_python() -> None:
+    text = "[gh-actions]\npython =\n    3.14: py314"
+    assert "align it" in refusal(text)
+    assert read(text, "src/tox.ini") == {"gh-actions": {"python": "\n3.14: py314"}}
 
 
 @pytest.mark.parametrize(
