@@ -91,6 +91,13 @@ func (c *Client) Close() {
 
 // connect returns the current connection, or makes one attempt to replace it.
 func (c *Client) connect(ctx context.Context) (*connection, error) {
+	if conn := c.current.Load(); conn != nil && conn.usable() {
+		return conn, nil
+	}
+	return c.reconnect(ctx)
+}
+
+func (c *Client) reconnect(ctx context.Context) (*connection, error) {
 	select {
 	case c.dialing <- struct{}{}:
 		defer func() { <-c.dialing }()
@@ -99,7 +106,7 @@ func (c *Client) connect(ctx context.Context) (*connection, error) {
 	}
 	var session *session
 	if conn := c.current.Load(); conn != nil {
-		if conn.usable() {
+		if conn.usable() { // Another call has replaced it.
 			return conn, nil
 		}
 		session = conn.currentSession()
@@ -168,7 +175,9 @@ func (c *Client) retry(ctx context.Context, attempt func(*connection) error) (er
 		var conn *connection
 		previous := err
 		if conn, err = c.connect(ctx); err == nil {
-			err = attempt(conn)
+			if err = attempt(conn); err == nil {
+				return nil
+			}
 		} else if ctx.Err() != nil {
 			// Most calls end in the pause between two attempts, which has no address or reason.
 			return errors.Join(ctx.Err(), err, previous)
@@ -219,6 +228,9 @@ func (c *call) attempt(ctx context.Context, conn *connection) (body []byte, err 
 		c.session = session
 	}
 	response, err := conn.call(ctx, c.request)
+	if err == nil {
+		return response.body, nil
+	}
 	code := codeOf(err)
 	if code == ErrApplied || response.state&stateFinal != 0 {
 		c.maybeExecuted = false // This is the outcome of all attempts.

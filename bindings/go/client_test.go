@@ -3,8 +3,10 @@
 package kvnode_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"strings"
@@ -176,6 +178,49 @@ func TestManyGoroutines(t *testing.T) {
 	if kv := must(client.Range(ctx, &pb.RangeRequest{Key: key})).Kvs[0]; kv.Version != 6000 {
 		t.Fatal(kv)
 	}
+}
+
+// The sizes put the borders of the pieces anywhere in a response. Some calls give up at once, and
+// their late responses must reach nobody else.
+func TestEachCallGetsItsOwnResponse(t *testing.T) {
+	client, ctx, _ := connect(t, node)
+	var group sync.WaitGroup
+	for n := range 300 {
+		group.Go(func() {
+			key, value := fmt.Appendf(nil, "own/%d", n), bytes.Repeat([]byte{byte(n)}, n*n/2)
+			must(client.Put(ctx, &pb.PutRequest{Key: key, Value: value}))
+			for range 10 {
+				impatient, cancel := context.WithTimeout(ctx, 100*time.Microsecond)
+				client.Range(impatient, &pb.RangeRequest{Key: []byte("missing")})
+				cancel()
+				found := must(client.Range(ctx, &pb.RangeRequest{Key: key})).Kvs
+				if len(found) != 1 || !bytes.Equal(found[0].Value, value) {
+					t.Errorf("%s got another response", key)
+				}
+			}
+		})
+	}
+	group.Wait()
+}
+
+func TestCloseEndsAllCalls(t *testing.T) {
+	client, ctx, key := connect(t, node)
+	var running, ended sync.WaitGroup
+	for range 300 {
+		running.Add(1)
+		ended.Go(func() {
+			_, err := client.Range(ctx, &pb.RangeRequest{Key: key})
+			for running.Done(); err == nil; {
+				_, err = client.Range(ctx, &pb.RangeRequest{Key: key})
+			}
+			if !errors.Is(err, kvnode.ErrClosed) {
+				t.Error(err)
+			}
+		})
+	}
+	running.Wait()
+	client.Close()
+	ended.Wait()
 }
 
 func TestCloseEndsAWatch(t *testing.T) {

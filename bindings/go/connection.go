@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,8 +15,8 @@ import (
 )
 
 const (
-	// No more requests are added to a message of this size.
-	messageBytes = 1 << 20
+	// Only a single request makes a longer message, which has to be sent in pieces.
+	messageBytes = pieceBytes - headerBytes
 	// The limits of "Heartbeats" in docs/reference/protocol.md.
 	silentHeartbeats = 3
 	latePongs        = 2
@@ -34,16 +35,17 @@ type connection struct {
 	retired atomic.Bool
 	wake    signal // there may be something to send
 
+	session atomic.Pointer[session] // nil until it is resumed or opened
+
 	mutex              sync.Mutex
-	session            *session // nil until it is resumed or opened
-	opening            bool     // a HELLO is waiting for its response
+	opening            bool // a HELLO is waiting for its response
 	lastID             uint32
 	pending            map[uint32]*exchange
 	waiting            []*exchange // requests that have not been sent
 	control            []message   // messages that need no credit
 	credit, creditUsed uint64
 	pings              uint32
-	timed              *exchange // the oldest request at the last PING
+	timedID            uint32 // of the oldest request at the last PING, or 0
 }
 
 // An exchange is a request and its unread responses. Flow control bounds their size.
@@ -54,6 +56,9 @@ type exchange struct {
 	responses  []response
 	arrived    signal
 }
+
+// spareExchanges saves each call three allocations.
+var spareExchanges = sync.Pool{New: func() any { return &exchange{arrived: make(signal, 1)} }}
 
 type signal chan struct{}
 
@@ -69,15 +74,17 @@ func newConnection(
 	ctx context.Context, group *sync.WaitGroup, s *socket, resumed *session, hello *kvnodepb.Hello,
 ) *connection {
 	c := &connection{
-		socket: s, session: resumed, hello: hello, opened: make(chan struct{}), wake: make(signal, 1),
+		socket: s, hello: hello, opened: make(chan struct{}), wake: make(signal, 1),
 		pending: map[uint32]*exchange{}, credit: s.limits.CreditBytes,
 	}
+	c.session.Store(resumed)
 	c.alive, c.end = context.WithCancelCause(ctx)
 	group.Go(func() { c.end(c.readLoop()) })
 	group.Go(func() { c.end(c.writeLoop()) })
 	group.Go(func() { c.end(c.heartbeatLoop()) })
 	group.Go(func() {
 		<-c.alive.Done()
+		c.failPending()
 		id, _ := c.currentSession().header()
 		s.close(id)
 	})
@@ -94,15 +101,13 @@ func (c *connection) retire() {
 }
 
 func (c *connection) currentSession() *session {
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
-	return c.session
+	return c.session.Load()
 }
 
 // needSession returns the session, and opens one if necessary. Reads and streams continue meanwhile.
 func (c *connection) needSession(ctx context.Context) (*session, error) {
 	c.mutex.Lock()
-	s := c.session
+	s := c.currentSession()
 	if s == nil && !c.opening {
 		c.opening = true
 		payload, _ := proto.Marshal(c.hello) // The first HELLO had the same strings.
@@ -132,7 +137,8 @@ func (c *connection) onHelloOk(payload []byte) error {
 		return errMalformed
 	}
 	if c.usable() { // Otherwise the next connection may have started without this session.
-		c.session, c.opening = newSession(limits.Session, limits.Window), false
+		c.session.Store(newSession(limits.Session, limits.Window))
+		c.opening = false
 		c.credit = limits.CreditBytes
 		close(c.opened)
 	}
@@ -141,19 +147,28 @@ func (c *connection) onHelloOk(payload []byte) error {
 
 // call makes one attempt at a request.
 func (c *connection) call(ctx context.Context, r request) (response, error) {
-	return c.next(ctx, c.start(r))
+	e := c.start(r)
+	answer, err := c.next(ctx, e)
+	if err == nil && answer.state&stateMore == 0 { // So the connection has forgotten it.
+		*e = exchange{responses: e.responses, arrived: e.arrived}
+		spareExchanges.Put(e)
+	}
+	return answer, err
 }
 
 func (c *connection) start(r request) *exchange {
+	e := spareExchanges.Get().(*exchange)
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	for c.lastID++; c.pending[c.lastID] != nil; {
+	for c.lastID++; c.lastID == 0 || c.pending[c.lastID] != nil; {
 		c.lastID++
 	}
 	r.id = c.lastID
-	e := &exchange{request: r, arrived: make(signal, 1)}
+	e.request = r
 	c.pending[r.id] = e
-	if r.kind == kindWatch {
+	if c.alive.Err() != nil {
+		c.fail(r.id)
+	} else if r.kind == kindWatch {
 		m := message{opcode: opRequests}
 		m.add(r)
 		c.control = append(c.control, m)
@@ -168,17 +183,17 @@ func (c *connection) start(r request) *exchange {
 func (c *connection) next(ctx context.Context, e *exchange) (response, error) {
 	select {
 	case <-e.arrived:
-	case <-c.alive.Done():
 	case <-ctx.Done():
 		return response{}, ErrTimeout
 	}
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	if len(e.responses) == 0 {
-		return response{}, connectionLost(context.Cause(c.alive))
-	}
 	r := e.responses[0]
-	if e.responses = e.responses[1:]; len(e.responses) > 0 {
+	e.responses[0] = response{} // Its body would keep the whole message in memory.
+	if len(e.responses) == 1 {
+		e.responses = e.responses[:0] // This keeps the capacity.
+	} else {
+		e.responses = e.responses[1:]
 		e.arrived.notify()
 	}
 	if r.code == ErrApplied {
@@ -187,6 +202,20 @@ func (c *connection) next(ctx context.Context, e *exchange) (response, error) {
 		return r, r.code.explained(r.body)
 	}
 	return r, nil
+}
+
+// failPending ends all exchanges after the connection has ended. So they need not wait for that too.
+func (c *connection) failPending() {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	for id := range c.pending {
+		c.fail(id)
+	}
+	c.waiting = nil
+}
+
+func (c *connection) fail(id uint32) {
+	c.deliver(response{id: id, code: ErrUnavailable, body: []byte(context.Cause(c.alive).Error())})
 }
 
 // sendControl queues CANCEL or TAKEN.
@@ -218,16 +247,18 @@ func (c *connection) heartbeatLoop() error {
 func (c *connection) onHeartbeat() error {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	c.timed = c.oldestRequest()
-	if c.timed == nil && c.retired.Load() {
+	oldest := c.oldestRequest()
+	if oldest == nil && c.retired.Load() {
 		return errors.New("the client left this member")
 	}
 	if len(c.pending) == 0 && !c.opening {
 		return nil
 	}
 	limit := silentHeartbeats
-	if c.timed != nil {
-		limit *= c.timed.patience
+	c.timedID = 0
+	if oldest != nil {
+		c.timedID = oldest.id
+		limit *= oldest.patience
 	}
 	if int(c.socket.silent.Add(1)) >= limit {
 		return errTooSlow
@@ -251,8 +282,8 @@ func (c *connection) oldestRequest() (oldest *exchange) {
 
 // onPong counts a PONG against the oldest request, unless a slow link has delayed the PONG too.
 func (c *connection) onPong(payload []byte) error {
-	e := c.timed
-	if e != nil && c.pending[e.id] == e && bytes.Equal(payload, little.AppendUint32(nil, c.pings)) {
+	e := c.pending[c.timedID]
+	if e != nil && bytes.Equal(payload, little.AppendUint32(nil, c.pings)) {
 		if e.pongs++; e.pongs >= (latePongs+len(e.body)/bytesPerPong)*e.patience {
 			return errTooSlow
 		}
@@ -261,26 +292,29 @@ func (c *connection) onPong(payload []byte) error {
 }
 
 func (c *connection) writeLoop() error {
+	buffer := make([]byte, 0, messageBytes)
 	for {
 		select {
 		case <-c.alive.Done():
 			return nil
 		case <-c.wake:
-			for _, m := range c.takeOutgoing() {
-				if err := c.socket.send(m); err != nil {
-					return err
-				}
-			}
+		}
+		// Go would run this goroutine right after the caller that woke it, and each message would
+		// have one request. This lets the other callers that are ready add theirs.
+		runtime.Gosched()
+		if err := c.socket.send(c.takeOutgoing(buffer)...); err != nil {
+			return err
 		}
 	}
 }
 
-func (c *connection) takeOutgoing() []message {
+// takeOutgoing returns the messages to send now. They use the buffer until they are sent.
+func (c *connection) takeOutgoing(buffer []byte) []message {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	m := message{opcode: opRequests}
-	m.session, m.lowestOpen = c.session.header()
-	for len(c.waiting) > 0 && len(m.payload) < messageBytes {
+	m := message{opcode: opRequests, payload: buffer}
+	m.session, m.lowestOpen = c.currentSession().header()
+	for len(c.waiting) > 0 {
 		e := c.waiting[0]
 		cost := uint64(requestItemBytes + len(e.body))
 		if cost > c.credit { // It would end the connection. The gateway checks the lower limits.
@@ -289,6 +323,10 @@ func (c *connection) takeOutgoing() []message {
 			continue
 		}
 		if c.creditUsed+cost > c.credit {
+			break
+		}
+		if m.count > 0 && len(m.payload)+int(cost) > messageBytes {
+			c.wake.notify()
 			break
 		}
 		e.creditUsed = cost
@@ -300,7 +338,6 @@ func (c *connection) takeOutgoing() []message {
 	c.control = nil
 	if m.count > 0 {
 		outgoing = append(outgoing, m)
-		c.wake.notify()
 	}
 	return outgoing
 }
@@ -320,7 +357,9 @@ func (c *connection) readLoop() error {
 func (c *connection) handle(m message) error {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	defer c.wake.notify()
+	if len(c.waiting) > 0 { // The message may free some credit.
+		c.wake.notify()
+	}
 	switch m.opcode {
 	case opHelloOk:
 		return c.onHelloOk(m.payload)
@@ -331,11 +370,10 @@ func (c *connection) handle(m message) error {
 	case opCredit:
 		c.credit = little.Uint64(m.payload)
 	case opResponses:
-		responses, err := m.responses()
-		for _, r := range responses {
+		for _, r := range m.responses {
 			c.deliver(r)
 		}
-		return err
+		clear(m.responses) // An idle connection would keep their bodies in memory.
 	}
 	return nil
 }

@@ -67,6 +67,7 @@ type message struct {
 	count               uint32
 	session, lowestOpen uint64
 	payload             []byte
+	responses           []response // of a received RESPONSES, until the next message is received
 }
 
 type request struct {
@@ -85,14 +86,15 @@ type response struct {
 	body  []byte
 }
 
-func (m message) encode() []byte {
-	frame := make([]byte, headerBytes, headerBytes+len(m.payload))
-	copy(frame, magic)
-	frame[4] = m.opcode
-	little.PutUint32(frame[8:], m.count)
-	little.PutUint64(frame[16:], m.session)
-	little.PutUint64(frame[24:], m.lowestOpen)
-	return append(frame, m.payload...)
+// appendTo appends the encoded message to a buffer.
+func (m message) appendTo(buffer []byte) []byte {
+	var header [headerBytes]byte
+	copy(header[:], magic)
+	header[4] = m.opcode
+	little.PutUint32(header[8:], m.count)
+	little.PutUint64(header[16:], m.session)
+	little.PutUint64(header[24:], m.lowestOpen)
+	return append(append(buffer, header[:]...), m.payload...)
 }
 
 func (m *message) add(r request) {
@@ -106,33 +108,72 @@ func (m *message) add(r request) {
 	m.count++
 }
 
-func decodeMessage(frame []byte) (message, error) {
-	if len(frame) < headerBytes || string(frame[:4]) != magic {
+// A reader reads a message from the pieces that it arrived in. It copies only what spans several.
+type reader struct {
+	pieces [][]byte
+	size   int // of the unread bytes
+}
+
+func (r *reader) add(piece []byte) {
+	r.pieces = append(r.pieces, piece)
+	r.size += len(piece)
+}
+
+// take returns the next bytes. Their number must not exceed r.size.
+func (r *reader) take(size int) []byte {
+	r.size -= size
+	if size > 0 && size <= len(r.pieces[0]) {
+		return r.takeFromFirst(size)
+	}
+	joined := make([]byte, 0, size)
+	for len(joined) < size {
+		joined = append(joined, r.takeFromFirst(min(size-len(joined), len(r.pieces[0])))...)
+	}
+	return joined
+}
+
+func (r *reader) takeFromFirst(size int) []byte {
+	taken := r.pieces[0][:size]
+	if r.pieces[0] = r.pieces[0][size:]; len(r.pieces[0]) == 0 {
+		r.pieces = r.pieces[1:]
+	}
+	return taken
+}
+
+// decodeMessage appends the items of RESPONSES to the buffer, in place of a payload.
+func decodeMessage(r reader, buffer []response) (m message, err error) {
+	if r.size < headerBytes {
 		return message{}, errMalformed
 	}
-	m := message{opcode: frame[4], count: little.Uint32(frame[8:]), payload: frame[headerBytes:]}
+	header := r.take(headerBytes)
+	if string(header[:4]) != magic {
+		return message{}, errMalformed
+	}
+	m = message{opcode: header[4], count: little.Uint32(header[8:])}
+	if m.opcode == opResponses {
+		m.responses, err = appendResponses(buffer, r, m.count)
+		return m, err
+	}
+	m.payload = r.take(r.size)
 	if m.opcode == opError && len(m.payload) < 4 || m.opcode == opCredit && len(m.payload) < 8 {
 		return message{}, errMalformed
 	}
 	return m, nil
 }
 
-func (m message) responses() ([]response, error) {
-	var items []response
-	rest := m.payload
-	for range m.count {
-		if len(rest) < responseItemBytes {
+func appendResponses(items []response, r reader, count uint32) ([]response, error) {
+	for range count {
+		if r.size < responseItemBytes {
 			return nil, errMalformed
 		}
-		end := responseItemBytes + uint64(little.Uint32(rest[4:]))
-		if end > uint64(len(rest)) {
+		head := r.take(responseItemBytes)
+		size := little.Uint32(head[4:])
+		if uint64(size) > uint64(r.size) {
 			return nil, errMalformed
 		}
-		body := rest[responseItemBytes:end]
-		items = append(items, response{little.Uint32(rest), Code(rest[8]), rest[9], body})
-		rest = rest[end:]
+		items = append(items, response{little.Uint32(head), Code(head[8]), head[9], r.take(int(size))})
 	}
-	if len(rest) > 0 {
+	if r.size > 0 {
 		return nil, errMalformed
 	}
 	return items, nil

@@ -12,12 +12,12 @@ type session struct {
 
 	mutex        sync.Mutex
 	lowest, next uint64
-	finished     map[uint64]bool // sequences above lowest
+	finished     []bool // of the sequences in the window, by their remainder
 }
 
 func newSession(id uint64, window uint32) *session {
 	return &session{
-		id: id, window: make(chan struct{}, window), lowest: 1, next: 1, finished: map[uint64]bool{},
+		id: id, window: make(chan struct{}, window), lowest: 1, next: 1, finished: make([]bool, window),
 	}
 }
 
@@ -38,9 +38,10 @@ func (s *session) begin(ctx context.Context) (uint64, error) {
 func (s *session) finish(sequence uint64) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	s.finished[sequence] = true
-	for s.finished[s.lowest] {
-		delete(s.finished, s.lowest)
+	size := uint64(len(s.finished))
+	s.finished[sequence%size] = true
+	for s.finished[s.lowest%size] {
+		s.finished[s.lowest%size] = false
 		s.lowest++
 		<-s.window
 	}
