@@ -268,7 +268,7 @@ class KeyOperations(RequestSender):
         Each put gets its own revision. Refused puts are listed in `refused`, by their positions in
         the input, and the rest are applied. A repeated key ends with its last value.
 
-        Up to 100,000 pairs and 16 MiB are one request and one Raft log entry, unless the node has
+        Up to 245,000 pairs and 16 MiB are one request and one Raft log entry, unless the node has
         too little memory for that. Longer input is split, and several requests are in flight. Its
         revisions need not follow the order of the input, and other writes may lie between them.
 

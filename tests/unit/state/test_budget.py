@@ -10,6 +10,7 @@ from collections import Counter
 import pytest
 
 from kvnode._core.state.machine import Machine
+from kvnode.base import limits
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import PUBLISH_FIELDS_MAX, VALIDATION_STEPS_MAX, WRITELESS_BYTES_MAX
 from kvnode.proto.kvnodepb_pb2 import BatchResponse
@@ -195,3 +196,10 @@ def test_verdicts_do_not_depend_on_gc_or_replay(work_max: int, format: int) -> N
             pair.open()
     assert exhausted[True] and exhausted[False]
     pair.crash(MemStore(), maker.random)
+
+
+@pytest.mark.slow(seconds=20)
+def test_the_largest_request_of_put_batch_fits_the_budget() -> None:
+    put = Put(b"k", bytes(limits.BATCH_BYTES_MAX // limits.BATCH_PUTS_MAX - 1))
+    code, body = run(Machine(MemStore(), 1, 1), PutBatch((put,) * limits.BATCH_PUTS_MAX))
+    assert code == Code.OK and BatchResponse.FromString(body).applied == limits.BATCH_PUTS_MAX
