@@ -37,6 +37,7 @@ from kvnode.client.recipes.key_types import (
     NAME,
     ROOTED,
     TEXT,
+    UNQUOTED,
     UNQUOTED_NAME,
     KeyType,
     key_type,
@@ -44,6 +45,8 @@ from kvnode.client.recipes.key_types import (
 from kvnode.client.recipes.spellings import YAML_WORDS, is_json, is_list, is_literal, spelling_of
 
 LIST_FORMS = "json", "numbered", "padded"
+_GUESSED_STARTS = frozenset(b"-0123456789[{~tTfFnN")
+"""A reader takes a value with any other first byte for text."""
 _may_be_guessed = re.compile(rb"[-0-9\[{~]|(?i:true|false|null)\Z").match
 """It rules out most texts, much faster than the full tests."""
 _BRACKETS_SURELY_GUESSED = 40
@@ -71,6 +74,9 @@ class Path(NamedTuple):
     parts: tuple[bytes, ...] = ()
     roles: str = ""
 
+
+Steps = tuple[tuple[bytes, ...], str]
+"""The names on the way to a key, and the role of each."""
 
 TOP = Path()
 _new_path = partial(tuple.__new__, Path)  # it takes half as long as Path(...)
@@ -116,7 +122,7 @@ class Codec:
                 ((*path.parts, part), path.roles + (role if part == name else ESCAPED))
             )
         if name and _SLASH not in name:
-            return _new_path(((*path.parts, name), path.roles + role))
+            return _new_path((path.parts + (name,), path.roles + role))  # noqa: RUF005
         if not path.parts and name[:1] in (b"", b"/"):
             if is_folder and key_below(self.prefix, name + b"/") == self.prefix:
                 return TOP
@@ -150,30 +156,34 @@ class Codec:
     def path_of(self, key: bytes, metadata: bytes = b"") -> Path:
         """Returns the path of a key below the prefix."""
         parts = key[len(self.prefix) :].split(b"/")
-        recorded = key_type(metadata).levels[: len(parts)] if metadata else ""
-        roles = recorded.ljust(len(parts), ESCAPED if self.exact else NAME)[::-1]
+        roles = (ESCAPED if self.exact else NAME) * len(parts)
+        if metadata:
+            recorded = key_type(metadata).levels[: len(parts)]
+            roles = roles[len(recorded) :] + recorded[::-1]
         return _new_path((tuple(parts), roles))
 
-    def steps(self, path: Path) -> list[tuple[bytes, str]]:
-        """Returns the names on the way to a path as their author wrote them, each with its role."""
+    def steps(self, path: Path) -> Steps:
+        """Returns the names on the way to a path as their author wrote them, and their roles."""
         if not path.roles.strip(_PLAIN_ROLES):
-            return [*zip(path.parts, path.roles)]  # noqa: B905
-        steps: list[tuple[bytes, str]] = []
+            return path
+        names: list[bytes] = []
+        roles = ""
         for part, role in zip(path.parts, path.roles, strict=True):
-            if role == CONTINUED and steps:
-                name, role = steps.pop()
-                steps.append((name + b"/" + part, role))
-            elif role == ESCAPED:
-                steps.append((unescape_name(part), role))
-            elif role == ROOTED and not steps and self._keeps_key_with_slash(path):
-                steps.append((b"/" + part, role))
+            if role == CONTINUED and names:
+                names[-1] += b"/" + part
+                continue
+            if role == ESCAPED:
+                names.append(unescape_name(part))
+            elif role == ROOTED and not names and self._keeps_key_with_slash(path):
+                names.append(b"/" + part)
             else:
-                steps.append((part, role))
-        return steps
+                names.append(part)
+            roles += role
+        return tuple(names), roles
 
     def names(self, path: Path) -> list[bytes]:
         """Returns the names of `steps`."""
-        return [name for name, _ in self.steps(path)]
+        return [*self.steps(path)[0]]
 
     def _keeps_key_with_slash(self, path: Path) -> bool:
         """After a copy to another prefix, a name that starts with a slash may mean another key."""
@@ -187,9 +197,16 @@ class Codec:
         kind: it may also be GUESS for text without a type, as in an env file. UNQUOTED stands for
             any scalar without quotes. An exact codec takes only JSON.
         """
+        if self.exact:
+            kind = EXACT
+        elif kind == TEXT and data and data[0] not in _GUESSED_STARTS:  # the usual text
+            kind = GUESS
+        else:
+            kind = _kind_to_record(kind, data, runs)
         parts, roles = path
-        kind = EXACT if self.exact else _kind_to_record(kind, data, runs)
-        return self.prefix + b"/".join(parts), data, _metadata(kind, roles, runs)
+        needs_metadata = kind != GUESS or roles.strip(NAME)
+        metadata = _metadata(kind, roles, runs) if needs_metadata else b""
+        return self.prefix + b"/".join(parts), data, metadata
 
     def decode(self, entry: Entry) -> tuple[Path, Value]:
         """Reverses `encode`. Errors: ValueError with the reason why no tree has this key."""
@@ -200,30 +217,28 @@ class Codec:
             kind, runs = EXACT if self.exact else GUESS, ()
             if self.exact and _BARE_TILDE.search(entry.key, len(self.prefix)):
                 raise ValueError("an exact name has ~0 in place of ~")
-        if not (self.exact or kind == EXACT or self._has_first_name(path)):
+        if not (path.parts[0] or self.exact or kind == EXACT or self._may_start_empty(path)):
             raise ValueError("the name after the prefix is empty")
         return path, Value(self._kind_to_read(kind, entry.value), entry.value, runs)
 
-    def _has_first_name(self, path: Path) -> bool:
+    def _may_start_empty(self, path: Path) -> bool:
         """Only without a prefix, an import reads an empty name back: /a is {"": {"a": ...}}."""
-        if path.parts[0] or path.roles[0] == ROOTED:
-            return True
-        return not self.prefix and len(path.parts) > 1
+        return path.roles[0] == ROOTED or (not self.prefix and len(path.parts) > 1)
 
     def _kind_to_read(self, recorded: str, data: bytes) -> str:
         """A recorded kind holds only if the value fits it. Errors: UnicodeDecodeError."""
+        if recorded == GUESS:
+            if not (data and data[0] in _GUESSED_STARTS and _may_be_guessed(data)):
+                return TEXT
+            text = data.decode()
+            if is_literal(text) or (self.lists == "json" and is_list(text)):
+                return JSON
+            return spelling_of(text).kind if text in YAML_WORDS else TEXT
         if recorded in (BINARY, TEXT):
             return recorded
-        if recorded == GUESS and not _may_be_guessed(data):
-            return TEXT
         if recorded in (JSON, EXACT):
             return JSON if is_json(data) else TEXT
-        text = data.decode()
-        if recorded != GUESS:
-            return recorded if spelling_of(text).kind == recorded else TEXT
-        if is_literal(text) or (self.lists == "json" and is_list(text)):
-            return JSON
-        return spelling_of(text).kind if text in YAML_WORDS else TEXT
+        return recorded if spelling_of(data.decode()).kind == recorded else TEXT
 
     def as_text(self, entry: Entry) -> tuple[bytes, bytes]:
         """Returns a key and its value for a reader without types: without escapes and quotes."""
@@ -278,6 +293,9 @@ def unescape_name(name: bytes) -> bytes:
 
 def _kind_to_record(kind: str, data: bytes, runs: tuple[int, ...]) -> str:
     """Returns GUESS if a reader would get the value's type right by itself."""
+    if kind == UNQUOTED:
+        text = data.decode()
+        return GUESS if is_literal(text) else spelling_of(text).kind
     if kind == TEXT:
         if not _may_be_guessed(data):
             return GUESS
@@ -285,10 +303,7 @@ def _kind_to_record(kind: str, data: bytes, runs: tuple[int, ...]) -> str:
         return TEXT if is_literal(text) or text in YAML_WORDS or is_list(text) else GUESS
     if kind == JSON:
         return JSON if runs or not _is_guessed_json(data) else GUESS
-    if kind in (GUESS, BINARY):
-        return kind
-    text = data.decode()
-    return GUESS if is_literal(text) else spelling_of(text).kind
+    return kind
 
 
 def _is_guessed_json(data: bytes) -> bool:

@@ -17,14 +17,11 @@ from typing import Any
 from kvnode.base.text.log_text import log_text
 from kvnode.base.text.long_lists import first_lines
 from kvnode.client.recipes import key_types
-from kvnode.client.recipes.key_codec import Codec, Entry, Value
+from kvnode.client.recipes.key_codec import Codec, Entry, Steps, Value
 from kvnode.client.recipes.spellings import YAML_WORDS, has_exponent, json_number, spelling_of
 
 _DEPTH_MAX = 100
 _ITEM_NAME = re.compile("[0-9]{1,18}")
-
-Steps = list[tuple[bytes, str]]
-"""The names on the way to a key, each with its role, as `Codec.steps` returns them."""
 
 
 class NestingError(ValueError):
@@ -45,6 +42,7 @@ class Converter:
         unquoted: Callable[[str], Any] | None = None,
     ) -> None:
         self._decode = json.JSONDecoder(parse_int=number, parse_float=number).decode
+        self._integer = number or int
         self._unquoted = unquoted
 
     def unquoted_name(self, name: str) -> Any:
@@ -59,6 +57,8 @@ class Converter:
         if value.kind == key_types.TEXT:
             return text
         if value.kind == key_types.JSON:
+            if text.isdigit():  # far faster than the parser
+                return self._integer(text)
             return self._without_quotes(self._decode(text), value.runs)
         if self._unquoted:
             return self._unquoted(text)
@@ -120,7 +120,7 @@ def build_tree(
     for entry in entries:
         try:
             steps, value = read(entry)
-            if len(steps) > _DEPTH_MAX + 1:
+            if len(steps[0]) > _DEPTH_MAX + 1:
                 raise ValueError(f"it is nested deeper than {_DEPTH_MAX}")
             _insert(root, prefix, steps, value, converter)
         except ValueError as error:
@@ -140,17 +140,19 @@ class _Folder(dict[str, Any]):
 
 def _insert(folder: _Folder, prefix: bytes, steps: Steps, value: Any, converter: Converter) -> None:
     """Errors: ValueError with the fault."""
-    last = len(steps) - 1
-    for depth, (written, role) in enumerate(steps):
+    names, roles = steps
+    last = len(names) - 1
+    has_special_roles = roles.strip(key_types.NAME)
+    for depth, written in enumerate(names):
         name = written.decode()
-        if role == key_types.UNQUOTED_NAME:
-            name = converter.unquoted_name(name)
-        elif role == key_types.ITEM:
-            folder.has_items = True
+        if has_special_roles:
+            folder.has_items |= roles[depth] == key_types.ITEM
+            if roles[depth] == key_types.UNQUOTED_NAME:
+                name = converter.unquoted_name(name)
         if name not in folder:
             folder[name] = value if depth == last else _Folder()
         elif depth == last or type(folder[name]) is not _Folder:
-            path = log_text(prefix + b"/".join(part for part, _ in steps[: depth + 1]))
+            path = log_text(prefix + b"/".join(names[: depth + 1]))
             if depth == last and type(folder[name]) is not _Folder:
                 raise ValueError(f"another key has the name {path} too")
             raise ValueError(f"{path} has a value, so it cannot also be a folder")
@@ -167,4 +169,7 @@ def _with_lists(tree: Any, codec: Codec) -> Any:
         return tree
     if codec.is_numbered(tree) or (tree.has_items and all(map(_ITEM_NAME.fullmatch, tree))):
         return [_with_lists(tree[number], codec) for number in sorted(tree, key=int)]
-    return {name: _with_lists(item, codec) for name, item in tree.items()}
+    return {
+        name: _with_lists(item, codec) if type(item) is _Folder else item  # it saves most calls
+        for name, item in tree.items()
+    }

@@ -116,6 +116,8 @@ class Parsed:
 
 def kind_of(text: str) -> Kind:
     """Returns the kind of a value without quotes, by the rules of YAML 1.2."""
+    if len(text) > len("false") and text[0].isalpha():  # most names and texts need no pattern
+        return STRING
     return _KIND_OF_SPELLING[spelling_of(text)]
 
 

@@ -29,7 +29,6 @@ _TOO_MUCH_METADATA = (
 )
 _STRINGS_IN_JSON = tree.AMBIGUOUS, tree.UNQUOTED, *tree.TEXTS
 _FOLDERS_DEEP_MAX = 1000  # aliases can nest deeper than any parser allows
-_EMPTY_NAME = Path((b"",), key_types.NAME)
 
 _Value = tuple[str, bytes, tuple[int, ...]]
 """The fields of the codec's Value. A plain tuple is made several times as fast."""
@@ -86,7 +85,8 @@ class Layout:
             return
         child_path, is_top = self.codec.child, not path.parts
         for text, child in node.value.items():
-            name = text.encode("utf-8", "surrogateescape")  # a file's name may be any bytes
+            # A file's name may be any bytes. The encoder is faster without arguments.
+            name = text.encode() if text.isascii() else text.encode("utf-8", "surrogateescape")
             own = child_path(path, name, child.has_typed_name)
             if is_top and self.is_folder(own, child, depth_below(depth, child)):
                 own = child_path(path, name, child.has_typed_name, is_folder=True)
@@ -136,9 +136,20 @@ class Layout:
 
         Errors: UnfitNode.
         """
+        codec = self.codec
         try:
-            kind, data, runs = self._value(path, node, depth)
-            encoded = self.codec.encode(path, kind, data, runs)
+            if codec.exact:
+                encoded = codec.encode(path, *_exact_value(node))
+            elif path.roles == key_types.NAME and not path.parts[0]:
+                raise UnfitNode(node, "the key is empty")
+            elif node.kind is STRING:
+                encoded = codec.encode(path, key_types.TEXT, node.value.encode())
+            elif node.kind is tree.UNTYPED:
+                encoded = codec.encode(path, key_types.GUESS, node.value.encode())
+            elif type(node.value) is str and (node.value.isdigit() or not _is_json_float(node)):
+                encoded = codec.encode(path, key_types.UNQUOTED, node.value.encode())
+            else:
+                encoded = codec.encode(path, *self._other_value(path, node, depth))
         except UnicodeEncodeError:
             raise UnfitNode(node, tree.INVALID_ESCAPE) from None
         except RecursionError:
@@ -147,25 +158,10 @@ class Layout:
             raise UnfitNode(node, _TOO_MUCH_METADATA)
         return encoded
 
-    def _value(self, path: Path, node: Node, depth: int | None) -> _Value:
+    def _other_value(self, path: Path, node: Node, depth: int | None) -> _Value:
         kind = node.kind
-        if self.codec.exact:
-            if lossy := _find_lossy(node):
-                raise UnfitNode(lossy, _LOSES_TYPE)
-            return _as_json(node)
-        if path == _EMPTY_NAME:
-            raise UnfitNode(node, "the key is empty")
-        if kind is STRING:
-            return key_types.TEXT, node.value.encode(), ()
-        if kind is tree.UNTYPED:
-            return key_types.GUESS, node.value.encode(), ()
-        if type(node.value) is str:
-            data = node.value.encode()
-            # As JSON, 1e3 is a number for every reader, also for YAML 1.1.
-            is_float = kind is tree.NUMBER and not data.isdigit()
-            if is_float and has_exponent(node.value) and is_json(data):
-                return key_types.JSON, data, ()
-            return key_types.UNQUOTED, data, ()
+        if kind is tree.NUMBER:
+            return key_types.JSON, node.value.encode(), ()
         if kind is tree.BINARY:
             return key_types.BINARY, node.value, ()
         if kind is MAP and self.empty_map is not None and not self.is_single_value(path, depth):
@@ -178,6 +174,18 @@ def depth_below(depth: int | None, child: Node) -> int | None:
     if child.is_document:
         return 0
     return None if depth is None else depth + 1
+
+
+def _is_json_float(node: Node) -> bool:
+    """As JSON, 1e3 is a number for every reader, also for YAML 1.1."""
+    return node.kind is tree.NUMBER and has_exponent(node.value) and is_json(node.value.encode())
+
+
+def _exact_value(node: Node) -> _Value:
+    """Errors: UnfitNode."""
+    if lossy := _find_lossy(node):
+        raise UnfitNode(lossy, _LOSES_TYPE)
+    return _as_json(node)
 
 
 def _as_json(node: Node) -> _Value:

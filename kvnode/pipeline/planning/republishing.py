@@ -113,7 +113,7 @@ def _with_stored_layout(options: ReadOptions, entries: Iterable[Entry]) -> ReadO
         else:
             other_count += 1
         path = codec.path_of(stored.key, stored.metadata)
-        item_names.update(name for name, role in codec.steps(path) if role == ITEM)
+        item_names.update(name for name, role in zip(*path, strict=True) if role == ITEM)
         value = _python_value(stored, codec) if stored.value[:1] in b"[{" else None
         if value and isinstance(value, dict | list):
             (single_maps if isinstance(value, dict) else single_lists).add(stored.key)
@@ -160,8 +160,8 @@ def _choose_text(stored: Entry, new: Record, codec: Codec) -> Record:
 
 def _as_python_sees(entry: Entry, codec: Codec) -> object:
     """The value is in its `repr`, because for ==, True is 1 and 1 is 1.0."""
-    steps = codec.steps(codec.path_of(entry.key, entry.metadata))
-    return [(name, role == ITEM) for name, role in steps], repr(_python_value(entry, codec))
+    names, roles = codec.steps(codec.path_of(entry.key, entry.metadata))
+    return names, [role == ITEM for role in roles], repr(_python_value(entry, codec))
 
 
 def _python_value(entry: Entry, codec: Codec) -> object:

@@ -24,9 +24,9 @@ from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder
-from kvnode.client.recipes.key_codec import LIST_FORMS, Codec, Entry
+from kvnode.client.recipes.key_codec import LIST_FORMS, Codec, Entry, Steps
 from kvnode.client.recipes.key_types import NAME
-from kvnode.client.recipes.nested_data import NestingError, Steps, build_tree
+from kvnode.client.recipes.nested_data import NestingError, build_tree
 from kvnode.pipeline.errors import OptionError, PipelineError, check_switches, one_line
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.formats.jsonl import encode_lines
@@ -193,7 +193,7 @@ def _path_of_file(prefix: bytes, entry: Entry) -> Steps:
         if is_reserved or has_separator or len(part) > _FILE_NAME_BYTES_MAX:
             raise ValueError(f'"{printable(part)}" cannot be the name of a file')
     parts = name.decode("latin-1").encode().split(b"/")  # a file's name need not be UTF-8
-    return [(part, NAME) for part in parts]
+    return tuple(parts), NAME * len(parts)
 
 
 def _write_folder(records: Iterable[Record], prefix: bytes, folder: PathName) -> None:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from kvnode.client.recipes.key_codec import TOP, Codec, Path
+from kvnode.client.recipes.key_types import NAME
 from kvnode.pipeline.formats.reading import Allowance
 from kvnode.pipeline.formats.tree import MAP, Node
 from kvnode.pipeline.formats.tree_keys import Layout, depth_below
@@ -61,12 +62,15 @@ class Level:
             level = level.below[part]
         return level
 
-    def values(self) -> Iterator[Entry]:
-        """Yields each value at or below this level."""
-        if self.value:
-            yield self.value
+    def values(self) -> list[Entry]:
+        """Returns each value at or below this level."""
+        found = [self.value] if self.value else []
         for child in self.below.values():
-            yield from child.values()
+            if child.below:
+                found += child.values()
+            elif child.value:
+                found.append(child.value)
+        return found
 
     def entries(self, allowance: Allowance) -> Iterator[Entry]:
         """Yields the entries of this level as a map, each with its whole tree."""
@@ -76,16 +80,19 @@ class Level:
                 continue
             if child.value:
                 yield child.value
-            yield from child.entries(allowance)
+            if child.below:
+                yield from child.entries(allowance)
 
     def as_map(self, map: Entry, allowance: Allowance) -> Node:
         """Returns `map` with the entries of this level. Errors: FormatError."""
         start = len(map.path.parts)
         nodes = {}
         for (parts, roles), node, _ in self.entries(allowance):
-            name = b"/".join(_INSIDE_A_VALUE.names(Path(parts[start:], roles[start:])))
+            name = parts[-1]
+            if roles[start:] != NAME:
+                name = b"/".join(_INSIDE_A_VALUE.names(Path(parts[start:], roles[start:])))
             nodes[name.decode(errors="surrogateescape")] = node
-        allowance.charge(sum(len(name) for name in nodes), map.node.line)
+        allowance.charge(len("".join(nodes)), map.node.line)
         return replace(map.node, kind=MAP, value=nodes)
 
     def first(self) -> Entry:
@@ -107,7 +114,13 @@ def _fill(level: Level, entry: Entry, layout: Layout) -> None:
         return
     level.map = level.map or entry
     level.is_nested = depth is not None
+    own_length = len(path.parts) + 1
     for own, child in _children(entry, layout):
+        name = own.parts[-1] if len(own.parts) == own_length else None
+        if child.kind is not MAP and name is not None and name not in level.below:
+            # The usual entry is a new value without a slash in its name.
+            level.below[name] = Level(Entry(own, child, depth_below(depth, child)))
+            continue
         target = level
         for end in range(len(path.parts), len(own.parts)):
             if depth is None and not target.map and not is_path(own):

@@ -97,7 +97,7 @@ def merge(
             or first_rows[place] < document.root.file
         )
         layer = levels_of(document.tree, layout)
-        merged.layers.append([*layer.values()])
+        merged.layers.append(layer.values())
         _Patch(merged, has_earlier_data, layout, allowance).apply(merged.top, layer, ())
     return merged
 

@@ -53,7 +53,7 @@ def encode_settings(
                 unfit.append(error)
                 continue
             records.append(Record(key, value, node.file, node.line, node.column, metadata))
-            if is_path(path):
+            if metadata and is_path(path):  # a slash in a name needs metadata
                 outline.paths.add(key)
             if has_numbered_lists and (node.kind is NULL or node.value == []):
                 outline.lists[key + b"/"] = 0
