@@ -46,10 +46,11 @@ def count_warnings(program: Sequence[str], folder: Path, *flags: str) -> str:
 
 
 def parse_yaml(text: str) -> Any:
-    """Returns the first document that is not empty. Dates stay text, as in YAML 1.2."""
+    """Returns the first document that is not empty. Dates and = stay text, as in YAML 1.2."""
     parser = YAML(typ="safe", pure=True)
     parser.composer.warn_double_anchors = False  # YAML allows them
-    parser.constructor.add_constructor("tag:yaml.org,2002:timestamp", lambda _, node: node.value)
+    for tag in "timestamp", "value":
+        parser.constructor.add_constructor(f"tag:yaml.org,2002:{tag}", lambda _, node: node.value)
     return next((tree for tree in parser.load_all(text) if tree is not None), None)
 
 
