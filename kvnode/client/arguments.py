@@ -158,7 +158,9 @@ def _mapping(value: Any, check_item: Check = as_bytes) -> dict[bytes, Any]:
 
 
 def _range_guard(value: Any) -> RangeGuard:
-    key, range_end, key_count, allow_new = _instance(RangeGuard, "a RangeGuard")(value)
+    if not isinstance(value, RangeGuard):
+        raise wrong_type("a RangeGuard", value)
+    key, range_end, key_count, allow_new = value
     return RangeGuard(
         as_bytes(key), as_bytes(range_end), integer(key_count, least=0), _bool(allow_new)
     )

@@ -269,9 +269,7 @@ def publish_request(
     else:
         first = codec.encode_put_batch(list(puts), list(puts.values()))
     encoded_guards = [
-        protos.Guard.encode(
-            key=as_bytes(key), range_end=as_bytes(range_end), count=count, allow_new=allow_new
-        )
+        codec.encode_guard(as_bytes(key), as_bytes(range_end), count, allow_new)
         for key, range_end, count, allow_new in guards
     ]
     patterns = [protos.KeyPattern.encode(parts=[*map(as_bytes, parts)]) for parts in excluded]

@@ -36,6 +36,10 @@ from kvnode._core.codec.field_numbers cimport (
     TAG_DELETE_RANGE_KEY,
     TAG_DELETE_RANGE_PREV_KV,
     TAG_DELETE_RANGE_RANGE_END,
+    TAG_GUARD_ALLOW_NEW,
+    TAG_GUARD_COUNT,
+    TAG_GUARD_KEY,
+    TAG_GUARD_RANGE_END,
     TAG_LEASE_CHECKPOINT_CHECKPOINTS,
     TAG_LEASE_TIME_TO_LIVE_ID,
     TAG_LEASE_TIME_TO_LIVE_KEYS,
@@ -101,6 +105,16 @@ def encode_put(
     put_int_field(&buf, TAG_PUT_PREV_KV, prev_kv)
     put_int_field(&buf, TAG_PUT_IGNORE_VALUE, ignore_value)
     put_int_field(&buf, TAG_PUT_IGNORE_LEASE, ignore_lease)
+    return take_bytes(&buf)
+
+
+def encode_guard(bytes key not None, bytes range_end not None, int64_t count, bint allow_new):
+    """Encodes a Guard. A publication has one for each key that it replaces."""
+    cdef kv_buf buf = empty_buf()
+    put_bytes_field(&buf, TAG_GUARD_KEY, slice_of(key))
+    put_bytes_field(&buf, TAG_GUARD_RANGE_END, slice_of(range_end))
+    put_int_field(&buf, TAG_GUARD_COUNT, <uint64_t>count)
+    put_int_field(&buf, TAG_GUARD_ALLOW_NEW, allow_new)
     return take_bytes(&buf)
 
 

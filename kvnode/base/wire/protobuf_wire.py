@@ -18,6 +18,8 @@ _UINT64 = (1 << 64) - 1
 
 def encode_varint(number: int) -> bytes:
     """Encodes an unsigned number below 2**64 in 1 to 10 bytes, lowest 7 bits first."""
+    if number <= 0x7F:  # most tags and lengths
+        return number.to_bytes()
     out = bytearray()
     while number > 0x7F:
         out.append(number & 0x7F | 0x80)

@@ -93,8 +93,8 @@ def replacement(
     )
 
 
-def _addition(record: Record) -> Change:
-    return Change(record.key, record.value, None, 0, 0, record.metadata)  # keywords are slower
+def _additions(records: list[Record]) -> list[Change]:
+    return [Change(new.key, new.value, None, 0, 0, new.metadata) for new in records]
 
 
 def _sections(
@@ -272,7 +272,7 @@ class Comparison:
             for stored in page:
                 key = stored.key
                 while record is not None and record.key < key:
-                    changes.append(_addition(record))
+                    changes += _additions([record])
                     record = next(remaining, None)
                 protected = stored.lease or key in exclusions  # these are never deleted
                 if not protected:
@@ -302,7 +302,7 @@ class Comparison:
             elif covered:
                 self._guard_runs(covered, foreign)
         if record is not None:
-            self._add([*map(_addition, (record, *remaining))])
+            self._add(_additions([record, *remaining]))
 
     def _add(self, changes: list[Change]) -> None:
         self.changes.extend(changes)
