@@ -55,7 +55,7 @@ WITHOUT_TRUTH = """
 """`if` could mean several things, or something that only the server knows."""
 ALWAYS_TRUE = """
     Alarm AsyncChanges AsyncClient AsyncTransaction AsyncWatch AuthResult AuthenticateResult Change
-    Client CompactResult DefragmentResult DowngradeResult Environment Event Excerpt Exported Files
+    Client CompactResult DefragmentResult DowngradeResult Environment Table Event Excerpt Exported Files
     GrantResult Overwritten
     HashKVResult HashResult Header KeyValue LeaseStatus MemberAddResult MemberInfo MemberVersion
     MembersResult MoveLeaderResult Permission Problem PutResult RangePart RecordedPast Refusal
