@@ -36,12 +36,12 @@ DONE, NOT_DONE, INTERRUPTED, UNKNOWN, PARTIAL = 0, 1, 5, 7, 8
 STORED = {"/p/a": "old", "/p/b": "old", "/p/c": "old", "/p/same": "1"}
 FILES = {
     "mixed.env": "a=new\nb=new\nd=new\nsame=1",
-    "adds.env": "A=new\nB=new",
+    "adds.env": "X=new\nY=new",
     "deletes.env": "same=1",
 }
 WRITES = {  # the command, its first key, and how many changes it makes
     "import": ("import mixed.env --prefix /p/ --prune --max-deletes 9", "/p/a", 4),
-    "adds": ("import adds.env --prefix /p/", "/p/A", 2),
+    "adds": ("import adds.env --prefix /p/", "/p/X", 2),
     "deletes": ("import deletes.env --prefix /p/ --prune --max-deletes 9", "/p/a", 3),
     "batches": ("import mixed.env --prefix /p/ --prune --max-deletes 9 --no-atomic", "/p/a", 4),
     "rollback": ("rollback --prefix /p/ --at {before} --max-deletes 9", "/p/a", 4),
