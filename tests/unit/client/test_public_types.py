@@ -55,8 +55,8 @@ WITHOUT_TRUTH = """
 """`if` could mean several things, or something that only the server knows."""
 ALWAYS_TRUE = """
     Alarm AsyncChanges AsyncClient AsyncTransaction AsyncWatch AuthResult AuthenticateResult Change
-    Client CompactResult DefragmentResult DowngradeResult Environment Table Event Excerpt Exported Files
-    GrantResult Overwritten
+    Client CompactResult DefragmentResult DowngradeResult Environment Event Excerpt Exported Files
+    GrantResult Overwritten Table
     HashKVResult HashResult Header KeyValue LeaseStatus MemberAddResult MemberInfo MemberVersion
     MembersResult MoveLeaderResult Permission Problem PutResult RangePart RecordedPast Refusal
     Response RevisionAtResult RevokeResult RoleResult Size SnapshotPart Stamp StatusResult Store
