@@ -161,7 +161,7 @@ def compare(
         may_delete=target.deletes_stale_keys,
         keeps_metadata=comparison.keeps_metadata(),
     )
-    leftovers = search.find(records, comparison.changes, reader)
+    leftovers = search.find(records, reader)
     if target.prune:  # it deletes all the others
         leftovers = Leftovers([], {}, leftovers.protected)
     if leftovers == NO_LEFTOVERS:

@@ -28,8 +28,7 @@ from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.planning.list_items import StoredLists, without_padding
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.source.outline import INDEX, Outline, is_path
-from kvnode.pipeline.source.setting_names import readings_of, setting_of
-from kvnode.pipeline.store_reader import AnyReader, StoreReader
+from kvnode.pipeline.store_reader import AnyReader
 
 _NO_MAP = "in the source, {} is no map"
 _NO_LIST = "in the source, {} is no list"
@@ -79,10 +78,8 @@ class LeftoverSearch:
     may_delete: bool
     keeps_metadata: bool
 
-    def find(
-        self, records: Iterable[Record], changes: Iterable[Change], reader: AnyReader
-    ) -> Leftovers:
-        """`changes` are those of the source's `records`. Errors: those of `reader`."""
+    def find(self, records: Iterable[Record], reader: AnyReader) -> Leftovers:
+        """`records` are the source's. Errors: those of `reader`."""
         outline = self.outline
         candidates = {stored.key: stored for stored in _candidates(outline, reader)}
         lists = StoredLists(outline, candidates)
@@ -94,9 +91,6 @@ class LeftoverSearch:
                 stale.add(key)
             elif reason := self._contradiction(stored, lists):
                 faults[key] = stored, reason
-        for stored, reason in self._other_spellings(changes, reader):
-            if stored.key not in stale:
-                faults.setdefault(stored.key, (stored, reason))
 
         if stale or faults:
             for record in records:  # the outline doesn't know the rows of tables
@@ -158,33 +152,6 @@ class LeftoverSearch:
     def _has_unmarked_lists(self) -> bool:
         """Whether readers take any folder with the names 0, 1 and so on for a list."""
         return self.outline.list_form != "json" and not self.keeps_metadata
-
-    def _other_spellings(
-        self, changes: Iterable[Change], reader: AnyReader
-    ) -> Iterator[tuple[KeyValue, str]]:
-        """Yields each stored key that a new key of the source would spell in another way.
-
-        If both are stored already, their readers have evidently told them apart.
-        """
-        outline, prefix = self.outline, self.prefix
-        added = {
-            setting_of(change.key.removeprefix(prefix))
-            for change in changes
-            if change.previous is None
-            and change.key in outline.leaves
-            and change.key not in outline.paths
-        }
-        by_reading = {reading: name for name in sorted(added) for reading in readings_of(name)}
-        # All spellings of a setting have the same first letter.
-        letters = {letter for name in added for letter in (name[:1].lower(), name[:1].upper())}
-        ranges = dict(prefix_range(prefix + letter) for letter in letters if letter)
-        key_reader = StoreReader(reader.client, reader.revision, keys_only=True)
-        for stored in chain.from_iterable(key_reader.pages_around([], ranges, skips_denied=True)):
-            own = setting_of(stored.key.removeprefix(prefix))
-            for reading in readings_of(own):
-                name = by_reading.get(reading, own)
-                if name != own and not outline.has_value(stored.key):
-                    yield stored, f"the source spells this setting {printable(prefix + name)}"
 
 
 def count_losses(

@@ -113,7 +113,7 @@ def test_random_lists_against_a_model(
     monkeypatch.setattr(pages, "_FIRST_LIMIT", 2)
     monkeypatch.setattr(pages, "PAGE_KEYS_MAX", 2)
     rng = random.Random(0)
-    foreign = {key: "kept" for key in ("/p/a-", "/p/a0", "/p/aa/1", "/p/b.z1", "/p/d/1")}
+    foreign = {key: "kept" for key in ("/p/a-", "/p/a0", "/p/aa/1", "/p/b.1", "/p/d/1")}
     store.put(foreign)
 
     def item(depth: int) -> object:
