@@ -20,7 +20,7 @@ def test_the_advice_installs_the_packages_of_the_extra_but_not_kvnode(extra):
         need(extra, "no_such_package", "a tool")
     words = shlex.split(str(caught.value).partition(": ")[2])
     assert words[:4] == [sys.executable, "-m", "pip", "install"]
-    included = ["backup", "import", "server"] if extra == "backup" else [extra]
+    included = [extra, *{"backup": ["import", "server"], "arrow": ["import"]}.get(extra, [])]
     wanted = {line for name in included for line in EXTRAS[name] if not line.startswith("kvnode")}
     assert sorted(map(Requirement, words[4:]), key=str) == sorted(map(Requirement, wanted), key=str)
 
