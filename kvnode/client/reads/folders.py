@@ -9,7 +9,8 @@ Invariant: an entry costs at most about one read, however many keys it holds. No
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from heapq import merge
 from itertools import groupby
 from operator import attrgetter
 from typing import NamedTuple
@@ -31,15 +32,22 @@ class FolderEntry(NamedTuple):
 
 
 def folder_entries(
-    read: Callable[..., RangeResult], folder: bytes, spans: list[KeySpan], page_keys: int
+    read: Callable[..., RangeResult],
+    folder: bytes,
+    spans: list[KeySpan],
+    page_keys: int,
+    subfolders: Iterable[bytes] = (),
 ) -> Iterator[FolderEntry]:
     """Yields the entries of a folder in order. `folder` is empty or ends with a slash.
 
     read: `Client.range` at a fixed revision. Its errors are passed on.
     spans: the parts of the folder to look at, in order.
     page_keys: the most keys in one read.
+    subfolders: those that are listed even without keys, in order.
     """
-    return _join(part for span in spans for part in _parts(read, folder, span, page_keys))
+    parts = (part for span in spans for part in _parts(read, folder, span, page_keys))
+    empty = (FolderEntry(subfolder, stored=None, keys=0) for subfolder in subfolders)
+    return _join(merge(parts, empty, key=attrgetter("key")))
 
 
 def _parts(

@@ -6,6 +6,7 @@ from collections import Counter
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 from math import inf
+from ssl import SSLCertVerificationError
 
 from kvnode.base.connections.ports import parse_url
 from kvnode.base.errors import ConfigError
@@ -15,11 +16,14 @@ from kvnode.client.credentials import Credentials
 _PAGE_BYTES_MAX = 16 * MIB
 
 
-def read_metrics(url: str, credentials: Credentials, timeout: float, *names: str) -> str:
+def read_metrics(
+    url: str, credentials: Credentials, timeout: float, *names: str, client_name: str = "kvnode"
+) -> str:
     """Returns the lines that start with one of `names`. Parsing all would take long.
 
     url: a client URL. Like the client, this uses no proxy.
     timeout: how many seconds the member may be silent.
+    client_name: what `kvnode top` calls the reader.
 
     Errors: OSError. CallerError if the certificates can't be loaded.
     """
@@ -35,9 +39,11 @@ def read_metrics(url: str, credentials: Credentials, timeout: float, *names: str
                 connection.sock = credentials.context("http/1.1").wrap_socket(
                     connection.sock, server_hostname=address.tls_host
                 )
-            connection.request("GET", "/metrics")
+            connection.request("GET", "/metrics", headers={"User-Agent": client_name})
             response = connection.getresponse()
             page = response.read(_PAGE_BYTES_MAX).decode()
+    except SSLCertVerificationError as error:
+        raise OSError(f"the certificate of {url} is not trusted: {error.verify_message}") from error
     except (HTTPException, ValueError) as error:
         raise OSError(f"{url}/metrics can't be read: {error!r}") from error
     if response.status != 200:
