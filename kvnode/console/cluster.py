@@ -11,28 +11,33 @@ import re
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
-from functools import partial
+from contextlib import suppress
+from dataclasses import dataclass
 from threading import Lock
 
-from kvnode.base.errors import KvnodeError, UnavailableError
+from kvnode.base.errors import CallerError, KvnodeError, RequestError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.client.results import MemberInfo, StatusResult
 from kvnode.console.access import PROBE_SECONDS, Json
 from kvnode.console.alarms import explain_alarms
-from kvnode.console.traffic import MemberMetrics, TrafficCharts, maybe_fetch_metrics
+from kvnode.console.traffic import MemberMetrics, TrafficCharts, fetch_metrics
 
 
 @dataclass
-class _ProbeResult:
-    """What one URL has answered. It has either a status or an error."""
+class _Responder:
+    """A member that has answered at `url`. Only a scrape fills in the last three fields."""
 
     url: str
-    status: StatusResult | None = None
-    error: KvnodeError | None = None
-    members: list[MemberInfo] = field(default_factory=list)
+    status: StatusResult
+    members: list[MemberInfo]
+    lag: int | None = None
     metrics: MemberMetrics | None = None
+    why_no_metrics: str = ""
+
+    @property
+    def id(self) -> int:
+        return self.status.header.member_id
 
 
 class ClusterRoutes:
@@ -57,23 +62,24 @@ class ClusterRoutes:
     def cluster(self, scrape: bool = True) -> Json:
         """Returns the members, the alarms, the age of the last backup and the charts' points.
 
-        scrape: False leaves out what only /metrics has. That is cheap enough for every page.
+        scrape: False leaves out the lag, and what only /metrics has. That is cheap enough for
+            every page.
         """
         started = time.time()
         with self._lock:
-            probe_by_id = self._probe_members(scrape)
-            statuses = [probe.status for probe in probe_by_id.values() if probe.status]
-            metrics = {id: probe.metrics for id, probe in probe_by_id.items() if probe.metrics}
-            if scrape:
-                self._traffic.add(started, time.time(), metrics)
+            responders = self._find_responders()
+            statuses = [responder.status for responder in responders.values()]
             # A member that is cut off may still believe in a leader of an earlier term.
             newest = max(statuses, key=lambda status: (status.raft_term, bool(status.leader)))
-            index = max(status.raft_index for status in statuses)
+            if scrape:
+                self._scrape(responders, newest.leader, started)
             members = [
-                _describe_member(member, probe_by_id.get(member.id), newest.leader, index)
+                self._describe_member(member, responders.get(member.id), newest.leader)
                 for member in sorted(self._members, key=lambda member: member.name)
             ]
-            backup_ages = [reading.backup_age_seconds for reading in metrics.values()]
+            backup_ages = [
+                each.metrics.backup_age_seconds for each in responders.values() if each.metrics
+            ]
             errors = {status.header.member_id: status.errors for status in statuses}
             names = {member.id: member.name for member in self._members}
             return {
@@ -87,28 +93,25 @@ class ClusterRoutes:
                 "backup_age": min((age for age in backup_ages if age is not None), default=None),
             }
 
-    def _probe_members(self, scrape: bool) -> dict[int, _ProbeResult]:
-        """Updates the member list, and returns the responses by member ID. Errors: the client's."""
-        probes = self._probe_all(self._urls, scrape)
-        self._members = next((probe.members for probe in probes if probe.members), self._members)
-        answered = {probe.status.header.member_id for probe in probes if probe.status}
-        missing = [member for member in self._members if member.id not in answered]
+    def _find_responders(self) -> dict[int, _Responder]:
+        """Updates the member list, and returns those that answer by ID. Errors: the client's."""
+        answers = _concurrently(self._ask, self._urls)
+        responders = _by_id(answers)
+        self._members = next((each.members for each in responders.values()), self._members)
+        missing = [member for member in self._members if member.id not in responders]
         advertised = {url for member in missing for url in self._advertised(member)}
-        probes += self._probe_all(advertised - set(self._urls), scrape)
-        probe_by_id = {probe.status.header.member_id: probe for probe in probes if probe.status}
-        if not probe_by_id:
-            raise probes[0].error or UnavailableError("no member responds")
-        return probe_by_id
+        responders = _by_id(_concurrently(self._ask, advertised - set(self._urls))) | responders
+        if not responders:
+            errors = [answer for answer in answers if isinstance(answer, KvnodeError)]
+            # A member's refusal says more than another one's silence.
+            raise max(errors, key=lambda error: isinstance(error, RequestError))
+        return responders
 
     def _advertised(self, member: MemberInfo) -> list[str]:
         urls = member.zmq_urls if self._scheme == "tcp" else member.client_urls
         return [url for url in urls if re.fullmatch(rf"{self._scheme}://[^@,/]+:\d+/?", url)]
 
-    def _probe_all(self, urls: Iterable[str], scrape: bool) -> list[_ProbeResult]:
-        with ThreadPoolExecutor() as pool:
-            return list(pool.map(partial(self._probe, scrape=scrape), urls))
-
-    def _probe(self, url: str, scrape: bool) -> _ProbeResult:
+    def _ask(self, url: str) -> _Responder | KvnodeError:
         if url not in self._clients:
             self._clients[url] = self._connect(url)
         client = self._clients[url]
@@ -116,15 +119,85 @@ class ClusterRoutes:
             status = client.status(timeout=PROBE_SECONDS)
             members = client.member_list(serializable=True, timeout=PROBE_SECONDS).members
         except KvnodeError as error:
-            return _ProbeResult(url, error=error)
-        if not scrape:
-            return _ProbeResult(url, status, members=members)
-        pages = [url]
+            return error
+        return _Responder(url, status, members)
+
+    def _scrape(self, responders: dict[int, _Responder], leader: int, started: float) -> None:
+        if leader in responders:
+            self._measure_lags(responders[leader], responders.values())
+        _concurrently(self._read_metrics, responders.values())
+        metrics = {id: each.metrics for id, each in responders.items() if each.metrics}
+        self._traffic.add(started, time.time(), metrics)
+
+    def _measure_lags(self, leader: _Responder, responders: Iterable[_Responder]) -> None:
+        """A lag counts the entries that were committed before a member was asked, and not applied.
+
+        So the leader is asked first, and the members right after it. The statuses that found them
+        won't do: these may be seconds apart, and every write in between would count as lag.
+        """
+
+        def status(responder: _Responder) -> StatusResult:
+            return self._clients[responder.url].status(timeout=PROBE_SECONDS)
+
+        def measure(responder: _Responder) -> None:
+            with suppress(KvnodeError):
+                responder.lag = max(0, committed - status(responder).raft_applied_index)
+
+        with suppress(KvnodeError):
+            committed = status(leader).raft_index
+            _concurrently(measure, responders)
+
+    def _read_metrics(self, responder: _Responder) -> None:
+        urls = [responder.url]
         if self._scheme == "tcp":  # the native port has no /metrics
-            client_urls = {member.id: member.client_urls for member in members}
-            pages = client_urls.get(status.header.member_id, [])
-        metrics = (maybe_fetch_metrics(page, self._credentials, PROBE_SECONDS) for page in pages)
-        return _ProbeResult(url, status, members=members, metrics=next(filter(None, metrics), None))
+            client_urls = {member.id: member.client_urls for member in responder.members}
+            urls = client_urls.get(responder.id, [])
+        for url in urls:
+            try:
+                responder.metrics = fetch_metrics(url, self._credentials, PROBE_SECONDS)
+            except (OSError, ValueError, CallerError) as error:
+                responder.why_no_metrics = (
+                    f"Its /metrics can't be read ({error}). {self._metrics_remedy(url)}"
+                )
+            else:
+                return
+
+    def _metrics_remedy(self, url: str) -> str:
+        if self._scheme == "tcp" and url.startswith("https:"):
+            return (
+                f"Run kvnode ui --endpoints {url} with --cacert, and with --cert and --key if the "
+                "member requires them."
+            )
+        return f"Check that {url}/metrics can be reached from here."
+
+    def _describe_member(
+        self, member: MemberInfo, responder: _Responder | None, leader: int
+    ) -> Json:
+        """`state` is "up", "unreachable", or "not asked" if the console has no URL for it."""
+        fields: Json = {
+            "id": f"{member.id:x}",
+            "name": member.name,
+            "learner": member.is_learner,
+            "leader": member.id == leader,
+            "url": next(iter(member.client_urls), ""),
+        }
+        if responder:
+            return fields | _describe_responder(responder)
+        if member.name and not self._advertised(member):  # it has no name until it has started
+            why = f"It advertises no {self._scheme}:// address."
+            return fields | {"state": "not asked", "why_not_asked": why, "why_no_metrics": why}
+        # The others may not have noticed yet that their leader is gone.
+        why = "It does not respond."
+        return fields | {"state": "unreachable", "leader": False, "why_no_metrics": why}
+
+
+def _concurrently[T, R](function: Callable[[T], R], items: Iterable[T]) -> list[R]:
+    with ThreadPoolExecutor() as pool:
+        return list(pool.map(function, items))
+
+
+def _by_id(answers: list[_Responder | KvnodeError]) -> dict[int, _Responder]:
+    return {answer.id: answer for answer in answers if isinstance(answer, _Responder)}
 
 
 def _product(url: str, status: StatusResult, metrics: MemberMetrics | None) -> str:
@@ -138,26 +211,16 @@ def _product(url: str, status: StatusResult, metrics: MemberMetrics | None) -> s
     return f"etcd {status.version}"
 
 
-def _describe_member(
-    member: MemberInfo, probe: _ProbeResult | None, leader: int, newest_index: int
-) -> Json:
-    """`probe` is None if the member has not responded."""
-    fields: Json = {
-        "id": f"{member.id:x}",
-        "name": member.name,
-        "learner": member.is_learner,
-        "leader": member.id == leader and probe is not None,
-        "url": next(iter(member.client_urls), ""),
-    }
-    if probe is None or probe.status is None:
-        return fields
-    status = probe.status
-    return fields | {
-        "url": probe.url,
-        "version": _product(probe.url, status, probe.metrics),
+def _describe_responder(responder: _Responder) -> Json:
+    status, metrics = responder.status, responder.metrics
+    return {
+        "state": "up",
+        "url": responder.url,
+        "version": _product(responder.url, status, metrics),
         "has_leader": bool(status.leader),
         "size": status.db_size,
         "used": status.db_size_in_use,
-        "lag": max(0, newest_index - status.raft_applied_index),
-        "quota": status.db_size_quota or (probe.metrics and probe.metrics.quota_bytes),
+        "lag": responder.lag,
+        "quota": status.db_size_quota or (metrics and metrics.quota_bytes),
+        "why_no_metrics": "" if metrics else responder.why_no_metrics,
     }

@@ -10,10 +10,10 @@ from itertools import filterfalse
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvnode.base.codes import Kind
-from kvnode.base.errors import CallerError
 from kvnode.client.credentials import Credentials
 from kvnode.client.reads.metrics_page import percentile, read_metrics
 from kvnode.console.access import Json
+from kvnode.console.clients import CONSOLE_NAME
 
 CHART_SECONDS = 300
 PAUSE_SECONDS_MAX = 3.0
@@ -84,13 +84,14 @@ def _series_of(labels: dict[str, str]) -> str:
     return "writes" if method in _WRITES else "other"
 
 
-def maybe_fetch_metrics(url: str, credentials: Credentials, timeout: float) -> MemberMetrics | None:
-    """Returns the metrics of the member with this client URL, or None if it does not serve them."""
+def fetch_metrics(url: str, credentials: Credentials, timeout: float) -> MemberMetrics:
+    """Returns the metrics of the member with this client URL.
+
+    Errors: OSError, ValueError for a page that can't be parsed, CallerError for bad credentials.
+    """
     names = *_HANDLED, _LATENCY, _BACKUP_AGE, _QUOTA, _VERSION
-    try:
-        return parse_metrics(read_metrics(url, credentials, timeout, *names), time.monotonic())
-    except OSError, ValueError, CallerError:
-        return None
+    page = read_metrics(url, credentials, timeout, *names, client_name=CONSOLE_NAME)
+    return parse_metrics(page, time.monotonic())
 
 
 def _is_gap(last_ended: float, started: float, ended: float) -> bool:

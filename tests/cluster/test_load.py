@@ -22,7 +22,7 @@ from kvnode.base.wire import protos
 from kvnode.base.wire.protocol import Opcode
 from kvnode.client.credentials import Credentials
 from kvnode.client.load import ClusterLoad, decode_load, fetch_load
-from kvnode.console.traffic import maybe_fetch_metrics
+from kvnode.console.traffic import fetch_metrics
 from tests.support.clients.binding import Binding, get, put, watch
 from tests.support.clients.commands import KVNODE
 from tests.support.clients.users import FLAGS, Server
@@ -222,6 +222,5 @@ def test_a_healthy_reader_causes_neither_errors_nor_writes(node: Node) -> None:
     with Client(grpc_url(node), 60) as client, client.watch("k"):
         client.txn(version("k") == 0)
         assert not any(row.errors or row.writes for row in fetch_load(client).clients)
-    metrics = maybe_fetch_metrics(grpc_url(node), Credentials(), 60)
-    assert metrics is not None
+    metrics = fetch_metrics(grpc_url(node), Credentials(), 60)
     assert metrics.requests["read-only"] == 1

@@ -1,6 +1,6 @@
 // The cluster: its members and last backup, and charts of its requests.
 import { html, uPlot, useLayoutEffect, useRef } from "./vendor/libraries.js";
-import { Badge, Empty, Loaded, Meter, Table, duration, number, size } from "./parts.js";
+import { Alert, Badge, Loaded, Meter, Table, duration, number, size } from "./parts.js";
 
 const CHART_SECONDS_MIN = 30;
 const STEP_SECONDS = 1e-4;     // uPlot needs distinct times
@@ -9,7 +9,7 @@ const NEARLY_FULL = 0.8;
 const COLORS = ["#3b82f6", "#e8890c", "#e5384f"];
 const GRAY = "#7d868f";
 const timeRange = (first, last) => [Math.min(first, last - CHART_SECONDS_MIN), last];
-const responds = (member) => "version" in member;
+const responds = (member) => member.state === "up";
 
 export function Cluster({ status }) {
   return html`
@@ -19,20 +19,37 @@ export function Cluster({ status }) {
       <${Table} head=${["Member", "Role", "Address", "Version", "Lag", "Database and quota"]}>
         ${cluster.members.map((member) => html`<${Member} key=${member.id} ...${member} />`)}
       <//>
-      ${cluster.charts ? html`
+      <${Uncharted} ...${cluster} />
+      ${cluster.charts && html`
         <div class="tiles charts">
           <${Chart} title="Requests per second" points=${cluster.points}
                     series=${["reads", "writes", "errors"]} />
           <${Chart} title="Latency in ms" points=${cluster.points} series=${["p50", "p99"]} />
-        </div>` : html`
-        <${Empty} icon="Database" title="No charts">
-          No member serves /metrics on its client port.<//>`}`}<//>`;
+        </div>`}`}<//>`;
+}
+
+// Each member counts only the requests that it serves.
+function Uncharted({ members, charts }) {
+  const missing = members.filter((member) => member.why_no_metrics);
+  return missing.length > 0 && html`
+    <${Alert} kind="info">
+      <strong>${charts ? "The charts are partial." : "There are no charts."}</strong>
+      ${" "}The requests to these members can't be counted:
+      ${missing.map(({ name, id, why_no_metrics: why }) => html`<div>${name || id}: ${why}</div>`)}
+    <//>`;
+}
+
+function memberCount(members) {
+  const count = (state) => members.filter((member) => member.state === state).length;
+  if (!count("not asked")) return `${count("up")} of ${members.length} up`;
+  return ["up", "unreachable", "not asked"].filter(count)
+    .map((state) => `${count(state)} ${state}`).join(", ");
 }
 
 function Overview({ members, term, revision, alarms, backup_age: backupAge }) {
   const none = members.every(responds) ? "None" : "None known";
   const tiles = {
-    Members: `${members.filter(responds).length} of ${members.length} up`,
+    Members: memberCount(members),
     Leader: members.find((member) => member.leader)?.name ?? none,
     Revision: revision,
     "Raft term": term,
@@ -45,11 +62,16 @@ function Overview({ members, term, revision, alarms, backup_age: backupAge }) {
 
 // Returns the text and the kind of a member's badge.
 function roleBadge(member) {
-  if (!responds(member)) return ["Unreachable", "danger"];
+  if (member.state === "unreachable") return ["Unreachable", "danger"];
+  if (member.state === "not asked") return ["Not asked", "secondary"];
   if (!member.has_leader) return ["No leader", "warning"];
   if (member.leader) return ["Leader", "success"];
   return [member.learner ? "Learner" : "Follower", "secondary"];
 }
+
+// Without the leader's answer, there is nothing to compare a member with.
+const lagText = (lag) => (
+  lag === null ? "Unknown" : `${number(lag)} ${lag === 1 ? "entry" : "entries"}`);
 
 function Member(member) {
   const { name, id, url, version, lag, used, quota } = member;
@@ -59,9 +81,9 @@ function Member(member) {
       <td><div class="fw-semibold">${name || "Not started"}</div>
         <div class="small font-monospace text-body-secondary">${id}</div></td>
       <td><${Badge} kind=${kind}>${role}<//></td>
-      <td>${url}</td>
+      <td>${url}<div class="small text-body-secondary">${member.why_not_asked}</div></td>
       <td>${version}</td>
-      <td>${responds(member) && `${number(lag)} ${lag === 1 ? "entry" : "entries"}`}</td>
+      <td>${responds(member) && lagText(lag)}</td>
       <td>${responds(member) && html`
         <div class="small mb-1">${size(used)} used${quota > 0 && ` of ${size(quota)}`}
           <span class="text-body-secondary">, ${size(member.size)} on disk</span></div>
