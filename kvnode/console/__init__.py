@@ -12,6 +12,7 @@ docs/guides/use-the-console.md.
     leases             leases and locks
     access             which keys the user may read or write
     failures           what the page says about a failed request
+    value_types        the names of the types of values
     text_checks        matching for searches, and the check of JSON and YAML
     open_browser       opens the page
     static/            the page: app.js routes to the views, and api.js calls this server

@@ -15,11 +15,12 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import CompactedError, RequestError, UnavailableError
 from kvnode.base.text.key_names import name_of
 from kvnode.client.client import Client
-from kvnode.client.messages import prefix_range
+from kvnode.client.messages import as_folder, prefix_range
 from kvnode.client.reads.readable_keys import EVERYTHING, KeySpan, granted_spans, within
 
 Json = dict[str, Any]
 PROBE_SECONDS = 3.0
+LOGIN_CODES = Code.AUTH_FAILED, Code.INVALID_AUTH_TOKEN, Code.USER_EMPTY, Code.USER_NOT_FOUND
 _PROBES_MAX = 3
 _EXAMPLES_MAX = 3
 _FAR_FUTURE = (1 << 63) - 1
@@ -54,7 +55,7 @@ class Access:
 
         If so, the member is now up to date, and serializable reads can follow. Otherwise its data
         may be stale.
-        Errors: UnavailableError if no member responds.
+        Errors: UnavailableError if no member responds. RequestError if the login is refused.
         """
         has_failed = self._lacks_quorum
         for attempt in range(_PROBES_MAX):  # a slow member that has a leader gets more time
@@ -84,6 +85,20 @@ class Access:
     def covers(self, prefix: bytes) -> bool:
         """Returns whether all keys with a prefix are readable."""
         return self.spans(prefix) == [KeySpan(*prefix_range(prefix))]
+
+    def granted_subfolders(self, folder: bytes) -> list[bytes]:
+        """Returns the subfolders that are a granted prefix, or lead to a grant, in order.
+
+        For example, a grant of the prefix /team/a gives /team/ in the folder /, and /team/a/ in it.
+        """
+        subfolders = set()
+        for span in self.spans(folder):
+            is_prefix = span != EVERYTHING and span == prefix_range(span.start)
+            granted = as_folder(span.start) if is_prefix else span.start
+            name, slash, _ = granted.removeprefix(folder).partition(b"/")
+            if slash:
+                subfolders.add(folder + name + slash)
+        return sorted(subfolders)
 
     def why_incomplete(self, prefix: bytes) -> list[str]:
         """Returns the reasons why a list of the keys with a prefix may lack some."""
@@ -117,12 +132,16 @@ class Access:
             return True
 
     def _probe(self, timeout: float) -> None:
-        with suppress(RequestError):  # the reads that follow report it
+        try:
             if self._is_known:
                 key = (self._readable or [EVERYTHING])[0].start
                 self._client.range(key, count_only=True, timeout=timeout)
             else:
                 self._look_up(timeout)
+        except RequestError as error:
+            # The reads that follow report other errors. But a user without keys makes no read.
+            if error.code in LOGIN_CODES:
+                raise
 
     def _look_up(self, timeout: float | None = None) -> None:
         self._readable = self._look_up_readable(timeout)

@@ -15,17 +15,24 @@ from collections.abc import Callable
 from typing import Literal
 
 from kvnode.base.codes import Code
-from kvnode.base.errors import AppliedError, CallerError, RequestError
-from kvnode.base.limits import PUBLISH_CHANGES_MAX
+from kvnode.base.errors import AppliedError, CallerError, RequestError, is_too_large
+from kvnode.base.limits import PUBLISH_CHANGES_MAX, REQUEST_BYTES_DEFAULT
 from kvnode.base.text.key_names import Key, name_of
+from kvnode.base.text.sizes import format_size
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, mod_revision, put
 from kvnode.client.messages import Condition, Operation, RangeGuard
 from kvnode.console import text_checks
 from kvnode.console.access import Json
 from kvnode.console.keys import with_value
+from kvnode.console.value_types import maybe_type_name
 
 _TOO_LARGE = "this change is too large to carry a message; make it without one"
+_VALUE_TOO_LARGE = (  # a store does not report its limit
+    "The value has {:,} bytes, which is too large, so nothing was written. The store limits a key "
+    f"with its value to --max-request-bytes, which is {REQUEST_BYTES_DEFAULT:,} bytes "
+    f"({format_size(REQUEST_BYTES_DEFAULT)}) by default."
+)
 
 
 class EditRoutes:
@@ -34,10 +41,13 @@ class EditRoutes:
     def __init__(self, client: Client) -> None:
         self._client = client
 
-    def check(self, path: Key, value: bytes, format: Literal["json", "yaml"] | None) -> Json:
-        """Returns how a typed key is spelled, and the faults of a value that has a format."""
+    def check(
+        self, path: Key, value: bytes, format: Literal["json", "yaml"] | None, metadata: bytes = b""
+    ) -> Json:
+        """Returns how a typed key is spelled, the value's type, and its faults in a format."""
         return {
             "path": name_of(path),
+            "type": maybe_type_name(value, metadata),
             "problems": text_checks.problems(value, format) if format else [],
         }
 
@@ -52,7 +62,7 @@ class EditRoutes:
         """Writes a key, or deletes it if `value` is None. The key keeps its lease.
 
         seen: the key's mod revision, or 0 for a new key. If the key has another one, `done` is
-            False, and `key` is what the store has now.
+            False, `key` is what the store has now, and `type` what the value would have there.
         metadata: that of an earlier version, to restore it. By default the key keeps its own, as
             with any put.
         """
@@ -79,12 +89,15 @@ class EditRoutes:
 
         change = delete(path) if value is None else put(path, value, ignore_lease=seen != 0)
         needs_publish = message or metadata is not None
-        result = self._write(
-            [mod_revision(path) == seen], change, publish if needs_publish else None
-        )
-        if result["done"]:
-            return result
-        return {"done": False, "key": with_value(self._client.range(path, stamps=True))}
+        try:
+            result = self._write(
+                [mod_revision(path) == seen], change, publish if needs_publish else None
+            )
+        except RequestError as error:
+            if value is not None and is_too_large(error):
+                raise CallerError(_VALUE_TOO_LARGE.format(len(value))) from error
+            raise
+        return result if result["done"] else self._conflict(path, value, metadata)
 
     def delete_folder(self, path: Key, counted_at: int, message: str = "") -> Json:
         """Deletes a folder, unless it is empty or was written after the revision `counted_at`."""
@@ -112,6 +125,16 @@ class EditRoutes:
             delete(path, prefix=True),
             publish if message else None,
         )
+
+    def _conflict(self, path: Key, value: bytes | None, metadata: bytes | None) -> Json:
+        response = self._client.range(path, stamps=True, metadata=True)
+        if metadata is None:
+            metadata = response.kvs[0].metadata if response.kvs else b""
+        return {
+            "done": False,
+            "key": with_value(response),
+            "type": None if value is None else maybe_type_name(value, metadata),
+        }
 
     def _write(
         self, conditions: list[Condition], change: Operation, publish: Callable[[], bool] | None

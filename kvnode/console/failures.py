@@ -7,16 +7,51 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
-from kvnode.base.codes import Code
-from kvnode.base.errors import PeerError, RequestError, UncertainError, command_line_text, reason_of
-from kvnode.console.access import Access, NoQuorumError
+from kvnode.base.codes import STATUS, Code
+from kvnode.base.errors import (
+    KvnodeError,
+    PeerError,
+    RequestError,
+    UnavailableError,
+    UncertainError,
+    command_line_text,
+    reason_of,
+)
+from kvnode.base.text.phrases import SEES_NO_LEADER
+from kvnode.client.client import Client
+from kvnode.console.access import LOGIN_CODES, PROBE_SECONDS, Access, NoQuorumError
 from kvnode.pipeline.errors import CompactedReadError
 
 NO_QUORUM = HTTPStatus.FAILED_DEPENDENCY
 UNKNOWN_OUTCOME = HTTPStatus.GATEWAY_TIMEOUT
 LOGIN_REFUSED = HTTPStatus.NETWORK_AUTHENTICATION_REQUIRED
-_LOGIN_CODES = Code.AUTH_FAILED, Code.INVALID_AUTH_TOKEN, Code.USER_EMPTY, Code.USER_NOT_FOUND
 _ROUTES_FOR_ROOT = "clients", "cluster"
+
+
+def find_cause(error: Exception, anonymous: Client | None) -> Exception:
+    """Returns a NoQuorumError if a request has failed for its login, and otherwise `error`.
+
+    Without a quorum, a member does not answer a password, so it seems to be down. But it tells a
+    client without a login that it has no leader.
+
+    anonymous: such a client, or None if the console has no password.
+    Blocking: for up to PROBE_SECONDS.
+    """
+    if anonymous is None or type(error) is not UnavailableError or _names_no_leader(error):
+        return error
+    try:
+        anonymous.range(b"\0", count_only=True, timeout=PROBE_SECONDS)
+    except KvnodeError as answer:
+        if _names_no_leader(answer):
+            return NoQuorumError(
+                "A member responds, but there is no quorum to check the password. The console "
+                "logs in as soon as a majority of the members responds."
+            )
+    return error
+
+
+def _names_no_leader(error: Exception) -> bool:
+    return STATUS[Code.NO_LEADER][1] in str(error) or SEES_NO_LEADER in str(error)
 
 
 def explain_failure(error: Exception, route: str, writes: bool, access: Access) -> tuple[str, int]:
@@ -28,7 +63,7 @@ def explain_failure(error: Exception, route: str, writes: bool, access: Access) 
             access.forget()  # the user's roles may have changed
         needed = _needed_permission(route, writes, access)
         return f"{access.name} has no permission for this. {needed}", HTTPStatus.FORBIDDEN
-    if code in _LOGIN_CODES:
+    if code in LOGIN_CODES:
         return (
             f"The store refuses the console's login ({reason}). Stop kvnode ui, and run it again "
             "with a valid user and password, token or certificate."

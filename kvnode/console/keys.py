@@ -22,6 +22,8 @@ from kvnode.client.reads.readable_keys import KeySpan
 from kvnode.client.results import KeyValue, RangeResult, Stamp
 from kvnode.console import text_checks
 from kvnode.console.access import Access, Json, maybe_unchanged
+from kvnode.console.leases import lease_name
+from kvnode.console.value_types import maybe_type_name
 from kvnode.pipeline import stamp_text
 from kvnode.pipeline.store_reader import StoreReader
 
@@ -48,7 +50,11 @@ class KeyBrowser:
         read = partial(self._client.range, revision=revision, serializable=True, stamps=True)
         # One more entry starts the next page, and the key after it shows that it is complete.
         page_keys = limits.CONSOLE_PAGE_ENTRIES + 2
-        all_entries = folder_entries(read, path, self._access.spans(path, start), page_keys)
+        # An empty folder has no entry, but a user with only that one needs a way to its history.
+        granted = [name for name in self._access.granted_subfolders(path) if name >= start]
+        all_entries = folder_entries(
+            read, path, self._access.spans(path, start), page_keys, granted
+        )
         entries = list(islice(all_entries, limits.CONSOLE_PAGE_ENTRIES + 1))
         page = entries[: limits.CONSOLE_PAGE_ENTRIES]
         rest = entries[limits.CONSOLE_PAGE_ENTRIES :]
@@ -80,6 +86,16 @@ class KeyBrowser:
             "writable": self._access.writable(span),
             "key": with_value(response),
         }
+
+    def types(self, paths: str, old: int, new: int) -> Json:
+        """Returns the types of some keys at two revisions. `paths` has a name on each line."""
+        keys: list[bytes] = sorted(map(key_of, paths.splitlines()))
+
+        def types_at(revision: int) -> Json:
+            found = StoreReader(self._client, revision).find(keys)
+            return {name_of(key): _type_of(stored) for key, stored in found.items()}
+
+        return {"old": types_at(old), "new": types_at(new)}
 
     def search(self, prefix: Key, text: str, values: bool = False, start: Key = FIRST) -> Json:
         """Scans a bounded part of a prefix for keys, or values, that contain a text in any case.
@@ -113,7 +129,7 @@ class KeyBrowser:
             scanned += 1
             size += len(stored.value)
             if has_name(stored.key) or has_text(stored.key) or has_text(stored.value):
-                matches.append(_describe(stored) | (_preview(stored.value) if values else {}))
+                matches.append(_describe(stored) | (_preview(stored) if values else {}))
         return {
             "matches": matches,
             "scanned": scanned,
@@ -144,7 +160,7 @@ class KeyBrowser:
                 read_bytes = sum(preview["size"] for preview in previews.values())
                 if read_bytes > limits.CONSOLE_PREVIEW_BYTES:
                     return previews
-                previews |= {key: _preview(kv.value) for key, kv in reader.find(keys).items()}
+                previews |= {key: _preview(kv) for key, kv in reader.find(keys).items()}
         return previews
 
 
@@ -175,8 +191,16 @@ def _describe_entry(entry: FolderEntry, previews: dict[bytes, Json]) -> Json:
     return _describe(entry.stored) | previews.get(entry.key, {})
 
 
-def _preview(value: bytes) -> Json:
-    return {"preview": value[:_PREVIEW_BYTES], "size": len(value)}
+def _preview(stored: KeyValue) -> Json:
+    return {
+        "preview": stored.value[:_PREVIEW_BYTES],
+        "size": len(stored.value),
+        "type": _type_of(stored),
+    }
+
+
+def _type_of(stored: KeyValue) -> str | None:
+    return maybe_type_name(stored.value, stored.metadata)
 
 
 def with_value(response: RangeResult) -> Json | None:
@@ -188,5 +212,6 @@ def with_value(response: RangeResult) -> Json | None:
         **_describe(stored),
         "value": stored.value,
         "metadata": stored.metadata,
-        "lease": f"{stored.lease:x}" if stored.lease else None,
+        "type": _type_of(stored),
+        "lease": lease_name(stored.lease) if stored.lease else None,
     }

@@ -2,6 +2,7 @@
 
 A store has no list of locks. But a client that wants the lock NAME attaches the key NAME/LEASE to
 its lease (client/recipes/lock.py), so the leases lead to the locks. An election looks the same.
+Leases can't be read at a revision, so the events during their reading add the locks that they miss.
 
 A store refuses to list the leases, or a lease's keys, if the user may not read one of those keys.
 The keys that the user may read then lead to their leases. A response's `incomplete` has the reasons
@@ -13,7 +14,9 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property, partial
+from itertools import chain
 from typing import NamedTuple
 
 from kvnode.base.codes import Code
@@ -27,15 +30,19 @@ from kvnode.base.limits import (
 from kvnode.base.text.key_names import name_of
 from kvnode.base.text.sizes import format_size
 from kvnode.client.client import Client
+from kvnode.client.reads.readable_keys import KeySpan
 from kvnode.client.results import KeyValue
 from kvnode.console.access import Access, Json
 from kvnode.pipeline.store_reader import StoreReader
 
 _KEYS_PER_LEASE = 5
 _VALUE_BYTES = 100
+_CONCURRENT_READS = 8
 
 
 class _Lease(NamedTuple):
+    """`granted_ttl` is 0 if the lease has ended."""
+
     id: int
     ttl: int
     granted_ttl: int
@@ -51,14 +58,22 @@ class LeaseRoutes:
         self._access = access
 
     def leases(self, id: str = "", skip: int = 0) -> Json:
-        """Returns a page of all leases with their first keys, or one lease with more keys."""
+        """Returns a page of all leases with their first keys, or one lease with a page of keys.
+
+        A listed lease stays in the page if it ends before it is read. Its `granted` is then 0.
+        """
         if id and not re.fullmatch(r"-?[0-7]?[0-9a-fA-F]{1,15}", id):
             raise CallerError("a lease ID is a 64-bit number in hex")
         reader = _LeaseReader(self._client, self._access)
-        ids = [int(id, 16)] if id else reader.ids()
-        keys_max = CONSOLE_LEASES_MAX if id else _KEYS_PER_LEASE
+        if id:
+            keys = slice(skip, skip + CONSOLE_LEASES_MAX)
+            alive = [lease for lease in reader.read([int(id, 16)]) if lease.granted_ttl]
+            leases = [_describe_lease(lease, keys) for lease in alive]
+            return {"leases": leases, "incomplete": reader.incomplete}
+        ids = reader.ids()
         end = skip + CONSOLE_PAGE_ENTRIES
-        leases = [_describe_lease(lease, keys_max) for lease in reader.read(ids[skip:end])]
+        keys = slice(0, _KEYS_PER_LEASE)
+        leases = [_describe_lease(lease, keys) for lease in reader.read(ids[skip:end])]
         return {
             "count": len(ids),
             "next": end if end < len(ids) else None,
@@ -67,14 +82,22 @@ class LeaseRoutes:
         }
 
     def locks(self) -> Json:
-        """Returns the locks. The first of a lock's `queue` holds it, and the others wait."""
+        """Returns the locks at `revision`. The first of a lock's `queue` holds it. Others wait."""
+        spans = self._access.spans(b"")
         reader = _LeaseReader(self._client, self._access)
+        began = self._revision(spans)
         ids = reader.ids()
+        leases = reader.read(ids[:CONSOLE_LEASES_MAX])
+        revision = self._revision(spans)
+        # A key that exists at `revision` either was on its lease all the time, or has an event.
+        leased_keys = chain(
+            ((key, lease.id) for lease in leases for key in lease.keys),
+            self._written_keys(spans, began + 1) if revision > began else (),
+        )
         folders = {
             key[: key.rindex(b"/") + 1]
-            for lease in reader.read(ids[:CONSOLE_LEASES_MAX])
-            for key in lease.keys
-            if key.endswith(b"/%x" % lease.id)
+            for key, lease in leased_keys
+            if lease and key.endswith(b"/%x" % lease)
         }
         incomplete = reader.incomplete
         if len(ids) > CONSOLE_LEASES_MAX:
@@ -82,23 +105,41 @@ class LeaseRoutes:
                 f"Only {CONSOLE_LEASES_MAX:,} of the {len(ids):,} leases were searched for locks. "
                 "To see another lock, open its name as a folder."
             )
-        locks = []
-        for folder in sorted(folders):
-            name = name_of(folder[:-1])
-            if not self._access.covers(folder):
-                incomplete.append(f"{self._access.name} may not read who holds the lock {name}.")
-                continue
-            response = self._client.range(
-                folder,
-                prefix=True,
-                sort_target="CREATE",
-                sort_order="ASCEND",
-                limit=CONSOLE_PAGE_ENTRIES,
-            )
-            if response.kvs:
-                queue = [*map(_describe_lock_key, response.kvs)]
-                locks.append({"name": name, "count": response.count, "queue": queue})
-        return {"locks": locks, "incomplete": incomplete}
+        readable = set(filter(self._access.covers, folders))
+        incomplete += [
+            f"{self._access.name} may not read who holds the lock {name_of(folder[:-1])}."
+            for folder in sorted(folders - readable)
+        ]
+        with ThreadPoolExecutor(_CONCURRENT_READS) as pool:
+            locks = pool.map(partial(self._lock, revision=revision), sorted(readable))
+            held = [lock for lock in locks if lock["count"]]
+        return {"revision": revision, "locks": held, "incomplete": incomplete}
+
+    def _revision(self, spans: list[KeySpan]) -> int:
+        """Returns the current revision, or 0 if the user may read no key."""
+        return self._client.range(spans[0].start, count_only=True).revision if spans else 0
+
+    def _written_keys(self, spans: list[KeySpan], first: int) -> Iterator[tuple[bytes, int]]:
+        """Yields the keys that were written from the revision `first` on, each with its lease."""
+        for span in spans:
+            for events in self._client.past_events(*span, start_revision=first):
+                yield from ((event.kv.key, event.kv.lease) for event in events)
+
+    def _lock(self, folder: bytes, revision: int) -> Json:
+        response = self._client.range(
+            folder,
+            prefix=True,
+            revision=revision,
+            sort_target="CREATE",
+            sort_order="ASCEND",
+            limit=CONSOLE_PAGE_ENTRIES,
+        )
+        return {
+            "name": name_of(folder[:-1]),
+            "path": name_of(folder),
+            "count": response.count,
+            "queue": [*map(_describe_lock_key, response.kvs)],
+        }
 
 
 class _LeaseReader:
@@ -116,16 +157,21 @@ class _LeaseReader:
             return sorted(self._readable_keys)
         return sorted(lease.id for lease in listed.leases)
 
-    def read(self, ids: list[int]) -> Iterator[_Lease]:
-        """Leaves out the leases that have ended."""
-        for id in ids:
-            lease = unless_denied(partial(self._client.time_to_live, id, keys=True))
-            is_denied = lease is None
-            if lease is None:
-                lease = self._client.time_to_live(id)
-            if lease.granted_ttl:
-                keys = self._readable_keys.get(id, []) if is_denied else lease.keys
-                yield _Lease(id, lease.ttl, lease.granted_ttl, keys, is_denied)
+    def read(self, ids: list[int]) -> list[_Lease]:
+        with ThreadPoolExecutor(_CONCURRENT_READS) as pool:
+            leases = list(pool.map(self._read_one, ids))
+        return [
+            lease._replace(keys=self._readable_keys.get(lease.id, []))
+            if lease.has_unreadable_keys
+            else lease
+            for lease in leases
+        ]
+
+    def _read_one(self, id: int) -> _Lease:
+        with_keys = unless_denied(partial(self._client.time_to_live, id, keys=True))
+        lease = self._client.time_to_live(id) if with_keys is None else with_keys
+        has_unreadable_keys = with_keys is None and lease.granted_ttl > 0
+        return _Lease(id, lease.ttl, lease.granted_ttl, lease.keys, has_unreadable_keys)
 
     @cached_property
     def _readable_keys(self) -> dict[int, list[bytes]]:
@@ -163,21 +209,28 @@ def unless_denied[T](request: Callable[[], T]) -> T | None:
     return None
 
 
-def _describe_lease(lease: _Lease, keys_max: int) -> Json:
+def lease_name(id: int) -> str:
+    """Returns an ID as etcdctl prints it."""
+    return f"{id:016x}"
+
+
+def _describe_lease(lease: _Lease, keys: slice) -> Json:
+    """`keys` selects the keys to list. `more` counts those after them."""
     return {
-        "id": f"{lease.id:x}",
+        "id": lease_name(lease.id),
         "ttl": lease.ttl,
         "granted": lease.granted_ttl,
         "count": len(lease.keys),
         "has_unreadable_keys": lease.has_unreadable_keys,
-        "keys": [*map(name_of, sorted(lease.keys)[:keys_max])],
+        "keys": [*map(name_of, sorted(lease.keys)[keys])],
+        "more": len(lease.keys[keys.stop :]),
     }
 
 
 def _describe_lock_key(stored: KeyValue) -> Json:
     return {
         "path": name_of(stored.key),
-        "lease": f"{stored.lease:x}" if stored.lease else None,
+        "lease": lease_name(stored.lease) if stored.lease else None,
         "created": stored.create_revision,
         "value": name_of(stored.value[:_VALUE_BYTES]),
     }

@@ -36,7 +36,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Message, Receive, Scope, Send
 
 from kvnode import __version__
-from kvnode.base.errors import CallerError, KvnodeError
+from kvnode.base.errors import CallerError, KvnodeError, UnavailableError
 from kvnode.base.limits import MIB
 from kvnode.base.text.key_names import Key, key_of
 from kvnode.client.client import Client
@@ -45,7 +45,7 @@ from kvnode.console.access import Access, Json
 from kvnode.console.clients import ClientRoutes
 from kvnode.console.cluster import ClusterRoutes
 from kvnode.console.edits import EditRoutes
-from kvnode.console.failures import explain_failure
+from kvnode.console.failures import explain_failure, find_cause
 from kvnode.console.history import HistoryRoutes
 from kvnode.console.keys import KeyBrowser
 from kvnode.console.leases import LeaseRoutes
@@ -87,14 +87,21 @@ class Console:
 
     connect: returns a client for the given URL, or for all endpoints if the URL is empty.
     user: the name under which that client acts, or "" if it is unknown.
+    anonymous: a client without a login, if that user has a password. The caller closes it.
     """
 
     def __init__(
-        self, connect: Callable[[str], Client], credentials: Credentials, user: str, read_only: bool
+        self,
+        connect: Callable[[str], Client],
+        credentials: Credentials,
+        user: str,
+        read_only: bool,
+        anonymous: Client | None,
     ) -> None:
         self._token = secrets.token_urlsafe(32)
         self._user = user
         self._read_only = read_only
+        self._anonymous = anonymous
         self._client = connect("")
         self._urls = [*dict.fromkeys(endpoint.url for endpoint in self._client.endpoints)]
         self._access = Access(self._client, user, read_only)
@@ -116,6 +123,7 @@ class Console:
             ClientRoutes(client).clients,
         ]
         quorum_reads: list[_Method] = [
+            keys.types,
             history.revisions,
             history.diff,
             history.rollback_preview,
@@ -167,7 +175,10 @@ class Console:
 
     def check(self) -> None:
         """Logs in, and looks up the user's permissions. Errors: the client's."""
-        self._access.spans(b"")
+        try:
+            self._access.spans(b"")
+        except UnavailableError as error:
+            raise find_cause(error, self._anonymous) from None
 
     def session(self) -> Json:
         """Describes the console to a page that has just loaded. This needs no cluster."""
@@ -216,7 +227,8 @@ class Console:
             except ClientDisconnect:
                 return Response(status_code=_CLIENT_CLOSED_REQUEST)
             except (KvnodeError, OSError) as error:
-                text, status = explain_failure(error, method.__name__, verb == "POST", self._access)
+                cause = await run_in_threadpool(find_cause, error, self._anonymous)
+                text, status = explain_failure(cause, method.__name__, verb == "POST", self._access)
                 return PlainTextResponse(text, status)
             if isinstance(result, dict):
                 return Response(msgspec.json.encode(result), media_type="application/json")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import sys
 from contextlib import ExitStack, suppress
+from copy import copy
 from functools import partial
 
 from kvnode.base.errors import UnavailableError
@@ -34,17 +35,23 @@ def ui(args: Args) -> None:
     It works with kvnode and etcd, and runs until you press Ctrl-C. The address that it prints has a
     secret token. Anybody on this machine who knows it can act as your user.
     """
-    from kvnode.console import clients, open_browser, server
+    from kvnode.console import access, clients, open_browser, server
 
     credentials = global_flags.credentials(args)
-    connect = partial(global_flags.connect, args, timeout=_CALL_SECONDS, name=clients.CONSOLE_NAME)
+    connect = partial(global_flags.connect, timeout=_CALL_SECONDS, name=clients.CONSOLE_NAME)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with ExitStack() as stack:
         listener = stack.enter_context(server.listen(args.port))
         user = global_flags.acting_user(args)
-        console = stack.enter_context(server.Console(connect, credentials, user, args.read_only))
+        _, password = global_flags.login(args)
+        anonymous = stack.enter_context(connect(_without_login(args))) if password else None
+        console = stack.enter_context(
+            server.Console(partial(connect, args), credentials, user, args.read_only, anonymous)
+        )
         try:
             console.check()  # a wrong password ends the command
+        except access.NoQuorumError as error:
+            report(f"Warning: {error}")
         except UnavailableError as error:
             report(f"Warning: {error}", hint_for(error))
         url = console.url(listener)
@@ -54,3 +61,9 @@ def ui(args: Args) -> None:
             if not args.no_browser:
                 stack.enter_context(open_browser.open_through_file(url))
             console.serve(listener)
+
+
+def _without_login(args: Args) -> Args:
+    anonymous = copy(args)
+    anonymous.user = anonymous.password = ""  # an empty flag overrides a variable or a context
+    return anonymous

@@ -41,32 +41,38 @@ export async function post(name, fields) {
   return (await send(name, {}, { method: "POST", body: JSON.stringify(fields) })).json();
 }
 
+// Without an `outcome`, it withdraws the notice about `path`.
+export function announce(path, outcome, reason) {
+  events.dispatchEvent(new CustomEvent("write", { detail: { path, outcome, reason } }));
+}
+
+export const isOutcomeUnknown = (error) => [SERVER_GONE, UNKNOWN_OUTCOME].includes(error.status);
+
 // Every write goes through here, so that the user always learns its outcome. `closed` is the abort
 // signal of its dialog. Closing that can't stop the write. But from then on, the outcome is only
 // announced, and the call throws, so that the caller doesn't act on a page that has moved on.
 export async function write(name, fields, closed) {
-  const announce = (outcome, reason) => events.dispatchEvent(
-    new CustomEvent("write", { detail: { path: fields.path, outcome, reason } }));
-  closed.onabort = () => announce("pending");
+  const tell = (outcome, reason) => announce(fields.path, outcome, reason);
+  closed.onabort = () => tell("pending");
   let result;
   try {
     result = await post(name, fields);
   } catch (error) {
-    const isUnknown = [SERVER_GONE, UNKNOWN_OUTCOME].includes(error.status);
-    if (isUnknown || closed.aborted) announce(isUnknown ? "unknown" : "failed", error.message);
+    const isUnknown = isOutcomeUnknown(error);
+    if (isUnknown || closed.aborted) tell(isUnknown ? "unknown" : "failed", error.message);
     if (isUnknown) error.message = `The write may have happened, or still may.\n${error.message}`;
     throw error;
   } finally {
     closed.onabort = null;
   }
-  if (closed.aborted) announce(result.done ? "late" : "refused", result.message_lost && NO_MESSAGE);
-  else announce(result.message_lost && "done", NO_MESSAGE);
+  if (closed.aborted) tell(result.done ? "late" : "refused", result.message_lost && NO_MESSAGE);
+  else tell(result.message_lost && "done", NO_MESSAGE);
   closed.throwIfAborted();
   return result;
 }
 
 export const isOutage = (error) => [SERVER_GONE, OLD_TOKEN, UNAVAILABLE].includes(error?.status);
-const mayPass = (error) => isOutage(error) || error?.status === NO_QUORUM;
+export const mayPass = (error) => isOutage(error) || error?.status === NO_QUORUM;
 
 // Waits, but only until there is news of a write. A hidden tab waits until it is shown.
 function pause(ms) {
@@ -109,7 +115,7 @@ export function useData(name, query = {}, { live = true, backOff = true } = {}) 
           if (stop.signal.aborted) return;
           since = undefined;
           repeats ||= mayPass(error);
-          if (!isOutage(error) || data?.stale === undefined) data = undefined;
+          if (!mayPass(error) || data?.stale === undefined) data = undefined;
           setState({ id, error, data });
         }
         // A slow request is repeated less often, so that the console is no burden on the store.

@@ -3,7 +3,7 @@
 // Views are Preact components, written with htm's templates so that they need no build step.
 // Preact inserts every string as text, and the content security policy forbids any other way.
 import { html, render, useEffect, useRef, useState } from "./vendor/libraries.js";
-import { LOGIN_REFUSED, events, isOutage, read, session, useData } from "./api.js";
+import { LOGIN_REFUSED, NO_QUORUM, events, isOutage, mayPass, read, session, useData } from "./api.js";
 import { Clients } from "./clients.js";
 import { Cluster } from "./cluster.js";
 import { Folder } from "./folder.js";
@@ -87,7 +87,7 @@ const Alarm = ({ title, members, meaning, remedy }) => html`
 function connectionBadge(data, error, alarms) {
   if (isOutage(error)) return ["Disconnected", "danger"];
   if (error?.status === LOGIN_REFUSED) return ["Login refused", "danger"];
-  if (data?.stale) return ["No quorum", "warning"];
+  if (data?.stale || error?.status === NO_QUORUM) return ["No quorum", "warning"];
   if (alarms.length) return ["Alarm", "danger"];
   if (error) return ["Refused", "warning"];
   return data ? ["Live", "success"] : ["Connecting", "secondary"];
@@ -96,7 +96,7 @@ function connectionBadge(data, error, alarms) {
 function Header({ section, root, status, onSkip }) {
   const alarms = (status.data ?? status.previous)?.alarms ?? [];
   // The request for the status gives up sooner, so it is the first to notice an outage.
-  const error = root.error ?? (isOutage(status.error) ? status.error : undefined);
+  const error = root.error ?? (mayPass(status.error) ? status.error : undefined);
   const [state, kind] = connectionBadge(root.data, error, alarms);
   const [endpoint, ...others] = session.endpoints;
   return html`
@@ -124,6 +124,9 @@ function Header({ section, root, status, onSkip }) {
         <div class="small">${error.message}</div><//>`}
     ${error?.status === LOGIN_REFUSED && html`
       <${Banner} kind="danger" title="Login refused.">${error.message}<//>`}
+    ${error?.status === NO_QUORUM && html`
+      <${Banner} kind="warning" title="No quorum.">What you see may be out of date.
+        <div class="small">${error.message}</div><//>`}
     ${!error && root.data?.stale && html`
       <${Banner} kind="warning" title="No quorum.">
         Keys and searches show one member's own data, which may be out of date.${" "}

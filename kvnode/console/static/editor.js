@@ -8,7 +8,8 @@ import {
   lineNumbers, syntaxHighlighting, tags, useLayoutEffect, useMemo, useRef, useState, yamlLanguage,
 } from "./vendor/libraries.js";
 import { withChanges } from "./line_endings.js";
-import { Button } from "./parts.js";
+import { Alert, Button } from "./parts.js";
+import { Type, maybeTypeNote } from "./types.js";
 import {
   FORMATS, HEX_LINE_BYTES, formatToShow, guessFormat, toReadable, toText,
 } from "./values.js";
@@ -115,10 +116,22 @@ export function Editor({ text, format, focus, editor, onChange }) {
   return html`<div ref=${host} class="code editing" />`;
 }
 
-// Two values side by side. A value is null if the key does not exist.
-export function Diff({ path, before, after, titles }) {
+// Equal lines are collapsed, but the first change may still be far down in a line that wraps.
+function scrollToFirstChange({ chunks: [chunk], a, b }) {
+  if (!chunk) return;
+  const [change] = chunk.changes;
+  for (const [side, start] of [[a, chunk.fromA + change.fromA], [b, chunk.fromB + change.fromB]]) {
+    const position = Math.min(start, side.state.doc.length);
+    side.dispatch({ effects: EditorView.scrollIntoView(position, { y: "center" }) });
+  }
+}
+
+// Two versions of a key side by side. Each is a {value, type, metadata}, or null if the key does
+// not exist. With `scrolls`, it opens at the first change.
+export function Diff({ path, before, after, titles, scrolls }) {
   const [wantsExact, setWantsExact] = useState(false);
-  const values = [before ?? "", after ?? ""];
+  const values = [before?.value ?? "", after?.value ?? ""];
+  const typeNote = maybeTypeNote(before, after);
   const { format, texts, canSwitch } = useMemo(() => {
     const show = (format, convert) => (
       { format, texts: values.map((value) => convert(value, format)) });
@@ -133,15 +146,19 @@ export function Diff({ path, before, after, titles }) {
   const [host] = useShadowView((place) => {
     const [a, b] = texts.map((doc, side) => (
       { doc, extensions: [extensions(format, titles[side]), READ_ONLY] }));
-    return new MergeView({
+    const view = new MergeView({
       ...place, a, b, collapseUnchanged: {}, diffConfig: { scanLimit: 5000, timeout: 500 },
     });
+    if (scrolls) scrollToFirstChange(view);
+    return view;
   }, [format, ...texts]);
   return html`
+    ${typeNote && html`<${Alert}>${typeNote}<//>`}
     <div class="diff">
-      <div class="diff-titles">${[before, after].map((value, side) => html`
-        <span>${titles[side]}${value == null && html`<em>: no such key</em>`}</span>`)}</div>
-      <div ref=${host} />
+      <div class="diff-titles">${[before, after].map((key, side) => html`
+        <span>${titles[side]}${key ? html`${" "}<${Type} type=${key.type} />`
+          : html`<em>: no such key</em>`}</span>`)}</div>
+      <div ref=${host} class="diff-sides" />
       ${canSwitch && html`
         <label class="diff-switch">
           <input class="form-check-input" type="checkbox" checked=${!wantsExact}

@@ -1,16 +1,19 @@
 // A folder: its entries, and the dialogs that export and delete it.
-import { html, useRef, useState } from "./vendor/libraries.js";
+import { html, useState } from "./vendor/libraries.js";
 import { readFile, session, useData, write } from "./api.js";
 import {
   Alert, Button, Dialog, Empty, Heading, Icon, Loaded, None, Stamp, Table, counted, download, size,
 } from "./parts.js";
 import { ancestors, go, link, parentOf } from "./routes.js";
 import { isFolder, linkTo, nameIn } from "./tree.js";
+import { Type } from "./types.js";
 import { isBinary, maybeKind, maybeText } from "./values.js";
+import { WriteDialog, useDraft } from "./writes.js";
 
 export function Folder({ path = "", start, status }) {
   const folder = useData("folder", { path, start, values: true });
   const [Open, setOpen] = useState(null);
+  const draft = useDraft();
   const { count, incomplete, writable = "none" } = folder.data ?? {};
   return html`
     <${Heading} kind="folder" path=${path} tab="folder">
@@ -27,7 +30,7 @@ export function Folder({ path = "", start, status }) {
         return html`<${Empty} icon="Lock" title="Access refused">
           ${session.user} may not read any key here.<//>`;
       }
-      if (!data.count) {
+      if (!data.count && !data.entries.length) {
         return html`
           <${None} of=${data} icon="Folder" title=${path ? "This folder is empty" : "No keys yet"}>
             Keys appear here as soon as they are written.<//>`;
@@ -41,19 +44,22 @@ export function Folder({ path = "", start, status }) {
             <${Button} href=${link("folder", { path, start: data.next })}>Next page<//>`}
         </div>`;
     }}<//>
-    ${Open && html`<${Open} ...${{ path, status }} onClose=${() => setOpen(null)} />`}`;
+    ${Open && html`<${Open} ...${{ path, status, draft }} onClose=${() => setOpen(null)} />`}`;
 }
 
 export function EntryTable({ folder, entries, values = true }) {
   const stamps = entries.some((entry) => entry.stamp);
+  const types = entries.some((entry) => entry.type);
   const head = [
-    "Name", ...(values ? ["Value", "Size"] : []), "Revision", ...(stamps ? ["Last change"] : [])];
+    "Name", values && "Value", types && "Type", values && "Size", "Revision",
+    stamps && "Last change"].filter(Boolean);
   return html`<${Table} head=${head}>${entries.map((entry) => html`
     <tr key=${linkTo(entry)}>
       <td><a class="entry name" href=${linkTo(entry)}>
         <${Icon} name=${isFolder(entry) ? "Folder" : "FileText"} />${nameIn(folder, entry)}</a></td>
       ${values && html`
         <td class="preview"><${Preview} ...${entry} /></td>
+        ${types && html`<td class="type"><${Type} type=${entry.type} /></td>`}
         <td class="figure-cell">
           ${isFolder(entry) ? counted(entry.count, "key") : "size" in entry && size(entry.size)}
           </td>`}
@@ -63,11 +69,11 @@ export function EntryTable({ folder, entries, values = true }) {
     </tr>`)}<//>`;
 }
 
-function Preview({ preview }) {
+function Preview({ preview, type }) {
   if (preview === undefined) return null;
   const text = maybeText(preview, { cut: true });
   if (isBinary(text)) return html`<em>${maybeKind(preview) ?? "binary"}</em>`;
-  return text || html`<em>empty</em>`;
+  return text || html`<em>${type === "null" ? "null" : "empty"}</em>`;
 }
 
 export function Export({ path, revision, onClose }) {
@@ -101,21 +107,21 @@ function undoObstacle(unrestorable, alarms = []) {
     + "After a compaction, which frees the space, the keys are gone for good.";
 }
 
-function Delete({ path, status, onClose }) {
+function Delete({ path, status, draft, onClose }) {
   const [attempt, setAttempt] = useState(0);
-  const message = useRef("");
   const folder = useData("delete_preview", { path, attempt }, { live: false });
   const { count, revision, unrestorable } = folder.data ?? {};
   const obstacle = undoObstacle(unrestorable, status.data?.alarms);
-  async function remove(closed) {
-    const fields = { path, counted_at: revision, message: message.current };
-    const { done } = await write("delete_folder", fields, closed);
-    if (done) go("folder", { path: parentOf(path) });
-    else setAttempt(attempt + 1);
+  async function remove(message, closed) {
+    const { done } = await write("delete_folder", { path, counted_at: revision, message }, closed);
+    if (!done) setAttempt(attempt + 1);
+    return done;
   }
   return html`
-    <${Dialog} title="Delete this folder?" kind="danger" onConfirm=${remove} onClose=${onClose}
-               action=${count > 0 && `Delete ${counted(count, "key")}`} message=${message}>
+    <${WriteDialog} title="Delete this folder?" kind="danger" noun="delete" write=${remove}
+                    action=${count > 0 && `Delete ${counted(count, "key")}`}
+                    isRefused=${attempt > 0} isMoot=${count === 0} ...${{ path, draft, onClose }}
+                    onDone=${() => go("folder", { path: parentOf(path) })}>
       ${attempt > 0 && html`<${Alert}>Keys have changed meanwhile, so nothing was deleted.<//>`}
       <${Loaded} from=${folder}>${() => html`
         <p>This deletes <strong>${counted(count, "key")}</strong> in${" "}

@@ -6,11 +6,14 @@ import { Export } from "./folder.js";
 import { Review } from "./key.js";
 import { Alert, Badge, Button, Dialog, Empty, Heading, Loaded, Stamp, number } from "./parts.js";
 import { go, link } from "./routes.js";
+import { TypeChange } from "./types.js";
+import { WriteDialog, useDraft } from "./writes.js";
 
 const ACTIONS = { added: "success", changed: "warning", deleted: "danger" };
 const PAGE = 100;
 const MORE_FACTOR = 10;     // each longer preview compares the whole folder again
 const OPEN_DIFFS = 3;
+const TYPES_PER_REQUEST = 50;     // their keys must fit into a URL
 const CURRENT_REVISION = 0;
 const total = (summary) => summary.added + summary.changed + summary.deleted;
 // As in git, a message's first line is its subject.
@@ -22,6 +25,7 @@ const body = (stamp) => stamp?.message.slice(subject(stamp).length).trim();
 export function History({ kind, path = "", from, to }) {
   const [limit, setLimit] = useState(PAGE);
   const [dialog, setDialog] = useState(null);
+  const draft = useDraft();
   const firstShown = useRef();
   const isKey = kind === "key";
   const found = useData("revisions", { path, folder: !isKey, limit });
@@ -102,7 +106,7 @@ export function History({ kind, path = "", from, to }) {
     <${Loaded} from=${{ ...found, data: found.data ?? found.previous }}>${content}<//>
     ${dialog && html`
       <${dialog.Open} path=${path} folder=${!isKey} revision=${dialog.revision}
-                      onClose=${onClose} onDone=${onClose} />`}`;
+                      draft=${draft} onClose=${onClose} onDone=${onClose} />`}`;
 }
 
 const RevisionList = ({ revisions, more, view, path, isKey, selected, onMore }) => html`
@@ -152,7 +156,7 @@ function useVersions(path, ...revisions) {
 // A revert deletes a key whose old lease has ended. So `deleted` overrides the revision `newer`.
 function KeyDiff({ path, older, newer, deleted, titles }) {
   return html`<${Loaded} from=${useVersions(path, older, newer)}>${([before, after]) => html`
-    <${Diff} path=${path} before=${before?.value} after=${deleted ? null : after?.value}
+    <${Diff} path=${path} before=${before} after=${deleted ? null : after}
              titles=${titles ?? [`Revision ${older}`, `Revision ${newer}`]} />`}<//>`;
 }
 
@@ -167,21 +171,39 @@ function FolderDiff({ path, older, newer }) {
 function Changes({ summary, onMore, ...rest }) {
   const unlisted = total(summary) - summary.keys.length;
   if (!total(summary)) return html`<${Empty} icon="Folder" title="No difference" />`;
+  const starts = [...summary.keys.keys()].filter((at) => at % TYPES_PER_REQUEST === 0);
   return html`
     <div class="toolbar"><${Counts} summary=${summary} /></div>
-    ${summary.keys.map((change, at) => html`
-      <${Change} key=${change.path} opened=${at < OPEN_DIFFS} ...${change} ...${rest} />`)}
+    ${starts.map((start) => html`
+      <${ChangeGroup} changes=${summary.keys.slice(start, start + TYPES_PER_REQUEST)}
+                      start=${start} ...${rest} />`)}
     ${unlisted > 0 && html`
       <p class="form-text">And ${number(unlisted)} more.${" "}
         ${onMore && html`<${Button} onClick=${onMore}>Show more<//>`}</p>`}`;
 }
 
-function Change({ folder, path, action, opened, ...rest }) {
+// A change of a type shows even while the key's diff is closed.
+function ChangeGroup({ changes, start, ...rest }) {
+  const changed = changes.filter(({ action }) => action === "changed");
+  const paths = changed.map(({ path }) => path).join("\n");
+  const query = { paths, old: rest.older, new: rest.newer };
+  const { data, error } = useData("types", query, { live: false });
+  const typesOf = ({ path, action }) => data && action === "changed"
+    && { before: data.old[path], after: data.new[path] };
+  return html`
+    ${changes.map((change, at) => html`
+      <${Change} key=${change.path} opened=${start + at < OPEN_DIFFS} types=${typesOf(change)}
+                 ...${change} ...${rest} />`)}
+    ${error && html`<p class="form-text">The types could not be read: ${error.message}</p>`}`;
+}
+
+function Change({ folder, path, action, types, opened, ...rest }) {
   const [open, setOpen] = useState(opened);
   return html`
     <details class="change" open=${open} onToggle=${(event) => setOpen(event.target.open)}>
       <summary><span class="name me-2">${path.slice(folder.length) || path}</span>
-        <${Badge} kind=${ACTIONS[action]}>${action}<//></summary>
+        <${Badge} kind=${ACTIONS[action]}>${action}<//>
+        ${types && html`<span class="ms-1"><${TypeChange} ...${types} /></span>`}</summary>
       ${open && html`<${KeyDiff} path=${path} deleted=${action === "deleted"} ...${rest} />`}
     </details>`;
 }
@@ -197,7 +219,7 @@ function RestoreKey({ path, revision, ...rest }) {
   const metadata = then && then.metadata !== (now?.metadata ?? "") ? then.metadata : undefined;
   return versions.data
     ? html`<${Review} ...${{ path, metadata }} stored=${now} value=${then?.value ?? null}
-                      ...${rest} />`
+                      type=${then?.type} ...${rest} />`
     : html`<${Dialog} wide title="Roll back" ...${rest}><${Loaded} from=${versions} /><//>`;
 }
 
@@ -210,25 +232,26 @@ const Revert = ({ revision, folder, ...rest }) => html`
            title="Revert only revision ${revision}?" ...${rest} />`;
 
 // Previews a rollback or a revert, and writes exactly that. Keys get their values of `restored`.
-function Undo({ request, query, restored, action, title, path, onDone, onClose }) {
+function Undo({ request, query, restored, action, title, path, draft, onDone, onClose }) {
   // `refusal` is why the last attempt wrote nothing.
   const [{ attempt, refusal }, setState] = useState({ attempt: 0 });
   const [limit, setLimit] = useState(PAGE);
-  const message = useRef("");
   const fields = { ...query, path };
   const preview = useData(`${request}_preview`, { ...fields, limit, attempt }, { live: false });
   const maySplit = Boolean(preview.data?.too_large || refusal?.too_large);
-  async function apply(closed) {
+  async function apply(message, closed) {
     const result = await write(request, {
-      ...fields, previewed: preview.data.digest, message: message.current, may_split: maySplit,
+      ...fields, previewed: preview.data.digest, message, may_split: maySplit,
     }, closed);
-    if (result.done) onDone();
-    else setState({ attempt: attempt + 1, refusal: result });
+    if (!result.done) setState({ attempt: attempt + 1, refusal: result });
+    return result.done;
   }
   const label = maySplit ? `${action} in several revisions` : action;
   return html`
-    <${Dialog} wide kind="danger" onConfirm=${apply} ...${{ title, message, onClose }}
-               action=${preview.data?.keys?.length > 0 && label}>
+    <${WriteDialog} wide kind="danger" noun=${request} write=${apply}
+                    action=${preview.data?.keys?.length > 0 && label}
+                    isRefused=${Boolean(refusal)} isMoot=${preview.data?.keys?.length === 0}
+                    ...${{ path, title, draft, onDone, onClose }}>
       ${refusal && html`<${Alert}>${refusal.too_large
         ? "The store has refused so large a revision, so nothing was written."
         : "Keys or leases have changed, so nothing was written. This preview is new."}<//>`}

@@ -3,17 +3,19 @@ import { html, useEffect, useMemo, useRef, useState } from "./vendor/libraries.j
 import { post, read, session, useData, write } from "./api.js";
 import { Code, Diff, Editor, Formats } from "./editor.js";
 import { indented, isJson } from "./json.js";
-import { Alert, Button, Dialog, Empty, Heading, Loaded, Stamp, download, size } from "./parts.js";
+import { Alert, Button, Empty, Heading, Loaded, Stamp, download, size } from "./parts.js";
 import { ancestors, folderOf, go, leaving, link } from "./routes.js";
 import {
   FORMATS, bytesOf, formatToCheck, formatToShow, fromText, guessFormat, maybeKind, maybeText,
   toReadable, toText,
 } from "./values.js";
+import { WriteDialog, useDraft } from "./writes.js";
 
 export function Key({ path = "", format }) {
   const found = useData("key", { path });
   const stored = found.data?.key;
   const [deleting, setDeleting] = useState(null);
+  const draft = useDraft();
   const save = () => download(new Blob([bytesOf(stored.value)]), ancestors(path).at(-1).name);
   return html`
     <${Heading} kind="key" path=${path} tab="key">
@@ -27,7 +29,8 @@ export function Key({ path = "", format }) {
       : html`<${Empty} icon="FileText" title="This key does not exist">
           If it was deleted, its history may still have the value.<//>`)}<//>
     ${deleting && html`
-      <${Review} path=${path} stored=${deleting} value=${null} onClose=${() => setDeleting(null)}
+      <${Review} path=${path} stored=${deleting} value=${null} draft=${draft}
+                 onClose=${() => setDeleting(null)}
                  onDone=${() => go("folder", { path: folderOf(path) })} />`}`;
 }
 
@@ -40,8 +43,9 @@ function Value({ stored, wanted }) {
     return { format, formats, onlyHex, bytes: atob(value).length, text: toReadable(value, format) };
   }, [value, wanted]);
   const facts = {
-    Size: size(bytes), Version: stored.version, "Created at revision": stored.created,
-    "Changed at revision": stored.modified, Time: stored.stamp?.time ?? "unknown",
+    Type: stored.type, Size: size(bytes), Version: stored.version,
+    "Created at revision": stored.created, "Changed at revision": stored.modified,
+    Time: stored.stamp?.time ?? "unknown",
     Author: stored.stamp?.author ?? "unknown", Message: stored.stamp?.message,
     Lease: stored.lease && html`
       <a href=${link("leases", { id: stored.lease })}>${stored.lease}</a>`,
@@ -89,6 +93,7 @@ function Form({ path: firstPath, stored }) {
     () => toEditor(stored?.value ?? "", guessFormat(path, stored?.value)));
   const [review, setReview] = useState(null);
   const [error, setError] = useState(null);
+  const draft = useDraft();
   const editor = useRef(null);
   const name = useRef(null);
   useEffect(() => {
@@ -114,8 +119,9 @@ function Form({ path: firstPath, stored }) {
     event.preventDefault();
     withValue(async (value) => {
       const expected = formatToCheck(path, format, stored?.value, value);
-      const checked = await post("check", { path, value, format: expected });
       const { key: current } = await read("key", { path });
+      const checked = await post(
+        "check", { path, value, format: expected, metadata: current?.metadata });
       setReview({ ...checked, value, expected, current });
     });
   }
@@ -150,7 +156,8 @@ function Form({ path: firstPath, stored }) {
     </form>
     ${review && html`
       <${Review} path=${review.path} stored=${review.current} opened=${stored} value=${review.value}
-                 isNew=${!stored} onDone=${done} onClose=${() => setReview(null)}>
+                 type=${review.type} isNew=${!stored} draft=${draft}
+                 onDone=${done} onClose=${() => setReview(null)}>
         ${review.problems.length > 0 && html`
           <${Alert}><strong>The new value is not valid ${FORMATS[review.expected]}.</strong>
             ${review.problems.map((problem) => html`<div>${problem}</div>`)}<//>`}
@@ -175,47 +182,61 @@ function leaseWarning(earlier, now, deletes) {
     + "Saving makes the key permanent.";
 }
 
+// A write also keeps the metadata that the key has now, and a delete has removed that.
+function typeWarning(earlier, now) {
+  return earlier?.metadata && !now?.metadata
+    && `The key has lost its ${earlier.type ? `type, ${earlier.type},` : "metadata"} because it `
+      + "was deleted or replaced meanwhile. Saving does not bring that back.";
+}
+
 // Shows a write as a diff, and makes it only if the key is still as the diff shows it.
-// `stored` is null if the key does not exist. `value` is null to delete it. `isNew` says that the
-// user means to create the key. Without `metadata`, the key keeps its own. `opened` is the key as
-// it was when editing began.
+// `stored` is null if the key does not exist. `value` is null to delete it, and `type` is its type.
+// `isNew` says that the user means to create the key. Without `metadata`, the key keeps its own.
+// `opened` is the key as it was when editing began.
 export function Review({
-  path, stored: firstStored, opened = firstStored, value, metadata, isNew, onDone, onClose,
-  children,
+  path, stored: firstStored, opened = firstStored, value, type: firstType, metadata, isNew, draft,
+  onDone, onClose, children,
 }) {
-  const [{ stored, conflict }, setState] = useState(
-    { stored: firstStored, conflict: firstStored?.modified !== opened?.modified });
-  const before = stored?.value ?? null;
+  const [{ stored, type, conflict }, setState] = useState(
+    { stored: firstStored, type: firstType, conflict: firstStored?.modified !== opened?.modified });
   const deletes = value === null;
-  const isSame = before === value && metadata === undefined;
+  const mine = deletes ? null : { value, type, metadata: metadata ?? stored?.metadata ?? "" };
+  const isSame = stored?.value === mine?.value && stored?.metadata === mine?.metadata;
   const exists = isNew && stored;
   const earlierLease = firstStored?.lease ?? opened?.lease;
   const lease = !isSame && leaseWarning(earlierLease, stored?.lease, deletes);
-  const message = useRef("");
-  async function save(closed) {
-    const fields = { path, value, metadata, seen: stored?.modified ?? 0, message: message.current };
+  const lostType = conflict && mine && metadata === undefined
+    && typeWarning(opened ?? firstStored, stored);
+  async function save(message, closed) {
+    const fields = { path, value, metadata, seen: stored?.modified ?? 0, message };
     const result = await write("save", fields, closed);
-    if (result.done) onDone();
-    else setState({ stored: result.key, conflict: true });
+    if (!result.done) setState({ stored: result.key, type: result.type, conflict: true });
+    return result.done;
   }
   const [title, action] = reviewTexts({ isSame, exists, conflict, deletes });
   const stamp = stored?.stamp && html`<${Stamp} stamp=${stored.stamp} />${stored.stamp.message}`;
+  // Another client may have stored the same value. Its message tells that, if there is a stamp.
+  const mayBeMine = !stored?.stamp || draft.inDoubt.includes(stored.stamp.message);
+  const lacksMessage = conflict && draft.message && draft.message !== stored?.stamp?.message;
   // After a conflict it is a new dialog. So a second Enter can't overwrite anything.
   return html`
-    <${Dialog} key=${conflict && (stored?.modified ?? 0)} wide onConfirm=${save}
-               ...${{ title, action, message, onClose }}
-               kind=${conflict || exists || deletes ? "danger" : "primary"}>
+    <${WriteDialog} key=${conflict && (stored?.modified ?? 0)} wide write=${save}
+                    noun=${deletes ? "delete" : "save"} isRefused=${conflict}
+                    isMoot=${isSame && mayBeMine}
+                    ...${{ path, title, action, draft, onDone, onClose }}
+                    kind=${conflict || exists || deletes ? "danger" : "primary"}>
       ${isSame && html`
         <${Alert} kind="info">
           ${deletes ? "The key does not exist." : "The key already exists with this value."}
-          ${conflict && message.current && " Your message was not stored."}${stamp}<//>`}
+          ${lacksMessage && " Your message was not stored."}${stamp}<//>`}
       ${!isSame && (conflict || exists) && html`
         <${Alert}>Nothing was written. Compare the store's version with yours.${stamp}<//>`}
       ${lease && html`
         <${Alert} kind=${stored?.lease && !deletes ? "info" : "warning"}>${lease}<//>`}
+      ${lostType && html`<${Alert}>${lostType}<//>`}
       ${children}
       <p class="name fw-semibold">${path}</p>
-      <${Diff} path=${path} before=${before} after=${value}
+      <${Diff} path=${path} before=${stored} after=${mine} scrolls
                titles=${[stored ? `Stored at revision ${stored.modified}` : "Stored", "Yours"]} />
     <//>`;
 }

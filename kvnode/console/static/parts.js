@@ -59,12 +59,6 @@ export const Stamp = ({ stamp }) => html`
     ? html`<span>${stamp.time}</span> <span class="name">${stamp.author}</span>`
     : "Time and author unknown"}</div>`;
 
-// Asks why a change is made. `message` is a ref, so that typing does not redraw a diff.
-const MessageField = ({ message }) => html`
-  <input class="form-control form-control-sm message" aria-label="Message" autocomplete="off"
-         placeholder="Message (optional)" defaultValue=${message.current}
-         onInput=${(event) => (message.current = event.target.value.trim())} />`;
-
 export const Empty = ({ icon, title, children }) => html`
   <div class="empty"><${Icon} name=${icon} /><h2 class="h6">${title}</h2><p>${children}</p></div>`;
 
@@ -125,9 +119,9 @@ export function Heading({ kind, path, tab, children }) {
 }
 
 // A modal question. `onConfirm` may be slow or fail. Without an `action`, it can only be closed.
-// With the ref `message`, it has a field for one. `onConfirm` gets a signal that closing aborts.
+// `footer` stands beside the buttons. `onConfirm` gets a signal that closing aborts.
 export function Dialog(
-  { title, action, kind = "primary", wide, message, onConfirm, onClose, children },
+  { title, action, kind = "primary", wide, footer, onConfirm, onClose, children },
 ) {
   const dialog = useRef(null);
   const [{ busy, error }, setState] = useState({});
@@ -149,11 +143,10 @@ export function Dialog(
     <dialog ref=${dialog} class="card shadow ${wide && "wide"}" aria-label=${title}
             onCancel=${onClose}>
       <h2 class="card-header h6 py-3">${title}</h2>
-      <div class="card-body">
-        ${error && html`<${Alert} kind="danger">${error.message}<//>`}${children}
-      </div>
+      <div class="card-body">${children}</div>
+      ${error && html`<${Alert} kind="danger">${error.message}<//>`}
       <div class="card-footer toolbar justify-content-end m-0">
-        ${message && action && html`<${MessageField} message=${message} />`}
+        ${footer}
         <${Button} onClick=${onClose} autofocus>Cancel<//>
         ${action && html`<${Button} kind=${kind} aria-disabled=${busy} onClick=${confirm}>
           ${busy && html`<span class="spinner-border spinner-border-sm" />`}${action}<//>`}

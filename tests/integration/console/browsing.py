@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlencode
 
@@ -11,6 +14,7 @@ import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from tests.support.servers.console import WAIT_SECONDS, Console
+from tests.support.servers.node import Node
 
 MARKS = [
     pytest.mark.slow(seconds=60),
@@ -66,3 +70,12 @@ def screenshot(page: Page, name: str) -> None:
             .every((part) => part.scrollWidth <= part.clientWidth)""")
         if folder := os.environ.get("KVNODE_SCREENSHOTS"):
             page.screenshot(path=Path(folder, f"{name}-{theme}-{width}.png"), animations="disabled")
+
+
+@contextmanager
+def paused(node: Node, role: str) -> Iterator[None]:
+    node.signal_processes(signal.SIGSTOP, role)
+    try:
+        yield
+    finally:
+        node.signal_processes(signal.SIGCONT, role)

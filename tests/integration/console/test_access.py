@@ -91,7 +91,7 @@ def test_a_user_sees_what_their_roles_may_read(
         assert [lock["name"] for lock in console.get("locks")["locks"]] == ["zoo/lock"]
         # Older versions of etcd list all leases to everyone.
         leases = console.get("leases")["leases"]
-        assert [lease["id"] for lease in leases if lease["keys"]] == [f"{own:x}"]
+        assert [lease["id"] for lease in leases if lease["keys"]] == [f"{own:016x}"]
         assert console.post("save", path="/team/a/3", value="", seen=0)["done"]
         for reply in (
             console.try_get("key", path="/db/password"),
@@ -118,7 +118,7 @@ def test_the_search_for_leases_stops_after_large_values(
     root.put("zoo/late", lease=late)
     with Client(url, WAIT_SECONDS, user="ann", password="pw") as ann:
         found = LeaseRoutes(ann, Access(ann, "ann")).leases()
-    assert f"{early:x}" in [lease["id"] for lease in found["leases"]]
+    assert f"{early:016x}" in [lease["id"] for lease in found["leases"]]
     assert "only the first 4 (2 KiB) were searched" in found["incomplete"][-1]
 
 

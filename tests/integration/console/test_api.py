@@ -142,7 +142,7 @@ def test_a_save_never_overwrites_what_was_not_seen(
     stored = store.get(b"k\xff")
     assert (stored.value, stored.lease, stored.mod_revision) == (b"mine", lease, theirs + 1)
     assert save(None, theirs + 1)["done"]
-    assert save(b"mine", theirs + 1) == {"done": False, "key": None}
+    assert save(b"mine", theirs + 1) == {"done": False, "key": None, "type": None}
     store.revoke(lease)
 
 
@@ -303,8 +303,8 @@ def test_leases_and_locks(console: Console, store: Client) -> None:
     assert [
         (lease["id"], lease["count"], len(lease["keys"]), lease["granted"]) for lease in leases
     ] == [
-        ("2", 1, 1, 600),
-        ("3", 7, 5, 600),
+        ("0000000000000002", 1, 1, 600),
+        ("0000000000000003", 7, 5, 600),
         ("7ffffffffffffff1", 1, 1, 600),
     ]
     assert len(console.get("leases", id="3")["leases"][0]["keys"]) == 7

@@ -123,7 +123,7 @@ def test_a_lease_ends_during_an_edit(page: Page, console: Console, store: Client
     edit(page, console, "k")
     type_value(page, "mine")
     click(page, "Review and save")
-    expect(dialog).to_contain_text(f"keeps its lease {lease:x}")
+    expect(dialog).to_contain_text(f"keeps its lease {lease:016x}")
     store.revoke(lease)
     click(dialog, "Save")
     expect(dialog).to_contain_text("Saving makes the key permanent")

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import signal
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -18,6 +16,7 @@ from tests.integration.console.browsing import (
     MARKS,
     badge,
     click,
+    paused,
     screenshot,
     tile,
     type_value,
@@ -41,15 +40,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 @pytest.fixture(scope="module")
 def url(node: Node) -> str:
     return f"http://{node.address}"
-
-
-@contextmanager
-def paused(node: Node, role: str) -> Iterator[None]:
-    node.signal_processes(signal.SIGSTOP, role)
-    try:
-        yield
-    finally:
-        node.signal_processes(signal.SIGCONT, role)
 
 
 def review(page: Page, console: Console, store: Client) -> None:

@@ -60,7 +60,7 @@ def test_a_lease_with_a_key_that_she_may_not_read(page: Page, alice: Console, ro
     root.put("/secret", lease=lease)
     visit(page, alice, "locks")
     expect(page.get_by_role("row", name="Holder")).to_contain_text("alice")
-    click(page, f"{lease:x}", "link")
+    click(page, f"{lease:016x}", "link")
     expect(main).to_contain_text(re.compile(r"2 h 5\d min of 2 h 58 min"))
     click(page, "All leases", "link")
     expect(main).to_contain_text(re.compile("/locks/job/.*Keys that you may not read"))
@@ -105,11 +105,11 @@ def test_a_search_for_backslashes(page: Page, console: Console, root: Client) ->
 
 def test_keys_that_she_may_not_read(page: Page, alice: Console, root: Client) -> None:
     root.put("/secret")
-    for view in ("folder", "search"):
+    for view, text in (("folder", "0 keys in all"), ("search", INCOMPLETE)):
         visit(page, alice, view)
+        expect(page.get_by_text(text)).to_be_visible()
         expect(page.get_by_role("alert")).to_contain_text("Keys that alice may not read")
-        expect(page.get_by_text(INCOMPLETE)).to_be_visible()
-    expect(page.get_by_role("tree")).to_have_text("No readable keys")
+    expect(page.get_by_role("treeitem")).to_have_text(["/0", "big/0", "locks/0", "own/0"])
     visit(page, alice, path="/own/")
     expect(page.get_by_text("This folder is empty")).to_be_visible()
 
@@ -187,3 +187,30 @@ def test_a_changed_password(page: Page, alice: Console, root: Client) -> None:
     finally:
         root.user_change_password("alice", "pw")
     expect(badge(page)).to_have_text("Live")
+
+
+def test_a_changed_password_of_a_user_without_keys(page: Page, url: str, root: Client) -> None:
+    root.user_add("nobody", "pw")
+    with Console(url, "--user=nobody:pw") as console:
+        visit(page, console, "cluster")
+        expect(badge(page)).to_have_text("Live")
+        root.user_change_password("nobody", "new")
+        expect(badge(page)).to_have_text("Login refused")
+
+
+def test_she_finds_the_history_of_a_deleted_folder(
+    page: Page, alice: Console, root: Client
+) -> None:
+    root.put("/own/k", "v")
+    visit(page, alice, path="/own/")
+    click(page, "Delete folder")
+    click(page, "Delete 1 key")
+    expect(page.get_by_role("row", name="own/")).to_contain_text("0 keys")
+    screenshot(page, "empty-grants")
+    page.get_by_role("tree").get_by_title("/own/", exact=True).click()
+    expect(page.get_by_text("This folder is empty")).to_be_visible()
+    click(page, "History", "link")
+    click(page, "Revert only this change")
+    click(page, "Revert")
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    assert root.get("/own/k").value == b"v"

@@ -1,0 +1,37 @@
+"""Which folders are listed for a user's grants."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from kvnode.client.messages import prefix_range
+from kvnode.client.reads.readable_keys import EVERYTHING, KeySpan
+from kvnode.console.access import Access
+
+GRANTS = [
+    KeySpan(*prefix_range(b"/app")),
+    KeySpan.of_key(b"/one/key"),
+    KeySpan(*prefix_range(b"/team/a/")),
+    KeySpan(b"z", b"\0"),
+]
+
+
+@pytest.mark.parametrize(
+    ("grants", "folder", "listed"),
+    [
+        (GRANTS, b"", [b"/"]),
+        (GRANTS, b"/", [b"/app/", b"/one/", b"/team/"]),
+        (GRANTS, b"/team/", [b"/team/a/"]),
+        (GRANTS, b"/team/a/", []),
+        (GRANTS, b"/app/", []),
+        (GRANTS, b"/one/", []),
+        ([EVERYTHING], b"", []),
+        ([EVERYTHING], b"/team/", []),
+    ],
+)
+def test_granted_subfolders(grants: list[KeySpan], folder: bytes, listed: list[bytes]) -> None:
+    access = Access(Mock(), "")
+    access._look_up_readable = lambda timeout: grants
+    assert access.granted_subfolders(folder) == listed
