@@ -5,6 +5,8 @@ The status tells the page which state the store is in. static/api.js has the sam
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 
 from kvnode.base.codes import STATUS, Code
@@ -28,30 +30,40 @@ LOGIN_REFUSED = HTTPStatus.NETWORK_AUTHENTICATION_REQUIRED
 _ROUTES_FOR_ROOT = "clients", "cluster"
 
 
-def find_cause(error: Exception, anonymous: Client | None) -> Exception:
+def find_cause(
+    error: Exception, urls: list[str], connect_anonymously: Callable[[str], Client] | None
+) -> Exception:
     """Returns a NoQuorumError if a request has failed for its login, and otherwise `error`.
 
     Without a quorum, a member does not answer a password, so it seems to be down. But it tells a
-    client without a login that it has no leader.
+    new client without a login that it has no leader.
 
-    anonymous: such a client, or None if the console has no password.
+    connect_anonymously: makes such a client for a URL. It is None if the console has no password.
     Blocking: for up to PROBE_SECONDS.
     """
-    if anonymous is None or type(error) is not UnavailableError or _names_no_leader(error):
+    if connect_anonymously is None or type(error) is not UnavailableError:
         return error
-    try:
-        anonymous.range(b"\0", count_only=True, timeout=PROBE_SECONDS)
-    except KvnodeError as answer:
-        if _names_no_leader(answer):
-            return NoQuorumError(
-                "A member responds, but there is no quorum to check the password. The console "
-                "logs in as soon as a majority of the members responds."
-            )
-    return error
 
+    def has_no_leader(url: str) -> bool:
+        try:
+            with connect_anonymously(url) as client:
+                # Each protocol has another request that looks for a leader before it needs a user.
+                if url.startswith("tcp:"):
+                    client.status(timeout=PROBE_SECONDS)
+                else:
+                    client.range(b"\0", count_only=True, timeout=PROBE_SECONDS)
+        except KvnodeError as answer:
+            return STATUS[Code.NO_LEADER][1] in str(answer) or SEES_NO_LEADER in str(answer)
+        return False
 
-def _names_no_leader(error: Exception) -> bool:
-    return STATUS[Code.NO_LEADER][1] in str(error) or SEES_NO_LEADER in str(error)
+    # One client for all URLs could spend its time on those that are down.
+    with ThreadPoolExecutor() as pool:
+        if not any(pool.map(has_no_leader, urls)):
+            return error
+    return NoQuorumError(
+        "A member responds, but there is no quorum to check the password. The console logs in as "
+        "soon as a majority of the members responds."
+    )
 
 
 def explain_failure(error: Exception, route: str, writes: bool, access: Access) -> tuple[str, int]:

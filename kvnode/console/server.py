@@ -20,6 +20,7 @@ import re
 import secrets
 import socket
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, BinaryIO, Self
 
@@ -87,7 +88,7 @@ class Console:
 
     connect: returns a client for the given URL, or for all endpoints if the URL is empty.
     user: the name under which that client acts, or "" if it is unknown.
-    anonymous: a client without a login, if that user has a password. The caller closes it.
+    connect_anonymously: the same without a login. It is None unless there is a password.
     """
 
     def __init__(
@@ -96,14 +97,16 @@ class Console:
         credentials: Credentials,
         user: str,
         read_only: bool,
-        anonymous: Client | None,
+        connect_anonymously: Callable[[str], Client] | None,
     ) -> None:
         self._token = secrets.token_urlsafe(32)
         self._user = user
         self._read_only = read_only
-        self._anonymous = anonymous
         self._client = connect("")
         self._urls = [*dict.fromkeys(endpoint.url for endpoint in self._client.endpoints)]
+        self._find_cause = partial(
+            find_cause, urls=self._urls, connect_anonymously=connect_anonymously
+        )
         self._access = Access(self._client, user, read_only)
         self._cluster = ClusterRoutes(self._urls, connect, credentials)
         self._app = Starlette(routes=self._routes())
@@ -178,7 +181,7 @@ class Console:
         try:
             self._access.spans(b"")
         except UnavailableError as error:
-            raise find_cause(error, self._anonymous) from None
+            raise self._find_cause(error) from None
 
     def session(self) -> Json:
         """Describes the console to a page that has just loaded. This needs no cluster."""
@@ -227,7 +230,7 @@ class Console:
             except ClientDisconnect:
                 return Response(status_code=_CLIENT_CLOSED_REQUEST)
             except (KvnodeError, OSError) as error:
-                cause = await run_in_threadpool(find_cause, error, self._anonymous)
+                cause = await run_in_threadpool(self._find_cause, error)
                 text, status = explain_failure(cause, method.__name__, verb == "POST", self._access)
                 return PlainTextResponse(text, status)
             if isinstance(result, dict):

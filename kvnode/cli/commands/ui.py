@@ -44,7 +44,7 @@ def ui(args: Args) -> None:
         listener = stack.enter_context(server.listen(args.port))
         user = global_flags.acting_user(args)
         _, password = global_flags.login(args)
-        anonymous = stack.enter_context(connect(_without_login(args))) if password else None
+        anonymous = partial(connect, _without_login(args)) if password else None
         console = stack.enter_context(
             server.Console(partial(connect, args), credentials, user, args.read_only, anonymous)
         )
