@@ -61,23 +61,6 @@ NativeResponse = tuple[int, int, int, bytes]
 class NativeRequest:
     """The record of one call. `future` receives the encoded response or the error."""
 
-    __slots__ = (
-        "attempts",
-        "body",
-        "cost",
-        "deadline",
-        "future",
-        "id",
-        "in_doubt",
-        "is_long",
-        "is_overdue",
-        "kind",
-        "patience",
-        "pongs",
-        "repeats",
-        "sequence",
-    )
-
     def __init__(
         self,
         kind: int,
