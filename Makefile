@@ -120,7 +120,7 @@ leaks: setup ## repeat the soak test's events to find memory leaks
 
 ## Measure performance (docs/internals/measuring.md)
 
-bench: setup ## compare kvnode with etcd on this machine
+bench: setup ## compare kvnode with etcd and NATS on this machine
 	@$(PY) -m bench $(ARGS)
 
 bench-large: setup ## the longer comparisons

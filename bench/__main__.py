@@ -1,6 +1,6 @@
-"""Compares kvnode with etcd. Each row is printed and saved as soon as it is measured.
+"""Compares kvnode with etcd and NATS. Each row is printed and saved as soon as it is measured.
 
-make bench                                        the README's clusters
+make bench                                        the README's clusters, and NATS
 make bench-large                                  the others
 make bench ARGS="quiet idle --seconds 5"          some groups, in short measurements
 make bench ARGS="--against HEAD~3"                compares two builds of kvnode

@@ -25,11 +25,12 @@ from bench.comparisons import (
     requests,
     single_list,
     storage,
+    sustained,
 )
 from bench.harness import emulated_cores, network
 from bench.harness.rows import Options, Row
-from bench.nats import programs
-from bench.nats import rows as nats
+from bench.native import programs
+from bench.native.rows import binding_rows, nats_rows
 
 Measurement = Callable[[Options], Iterable[Row]]
 
@@ -76,7 +77,7 @@ USUAL = {
         "Production set-up: linearizable reads, and puts", [production.curves], continues=True
     ),
     "failover": Group("Failover, with mutual TLS", [clusters.failover], continues=True),
-    "nats": Group("Against NATS, with Go's clients", [partial(nats.rows, program=programs.go)]),
+    "nats": Group("Against NATS, with Go's clients", [partial(nats_rows, program=programs.go)]),
     "zones": _at_a_distance("zones", production.quiet_cluster, production.curves),
     "cores": Group(
         "One member on eight emulated cores, which are etcd's best case",
@@ -102,8 +103,10 @@ SHORT = {
 LARGE = {
     **SHORT,
     "nats_python": Group(
-        "Against NATS, with Python's clients", [partial(nats.rows, program=programs.python)]
+        "Against NATS, with Python's clients", [partial(nats_rows, program=programs.python)]
     ),
+    "bindings": Group("One member: what a request costs through each client", [binding_rows]),
+    "sustained": Group("One member: minutes of puts, with compaction", [sustained.rows]),
     "regions": _at_a_distance("regions", production.quiet_cluster),
     "idle": Group("An idle cluster", [idle.rows]),
     "requests": Group("Other requests", [requests.mix, requests.watch_events]),

@@ -1,4 +1,4 @@
-"""Writes saved rows into docs/reference/benchmarks.md, and the README's table and chart.
+"""Writes saved rows into benchmarks.md and protocol.md, and into the README's table and chart.
 
 Rows of full-size runs are first added to docs/reference/benchmarks.json. So a group that was not
 measured again keeps its figures and its conditions. That file has only the rows behind the
@@ -24,13 +24,13 @@ from bench.large_stores.outcomes import MEMORY
 from bench.large_stores.outcomes import TITLES as STORE_TITLES
 from bench.network.figures import TITLES as FAULT_TITLES
 from bench.planned.figures import TITLES as PLANNED_TITLES
-from bench.sections import cpu_key, page_sections, readme_table
+from bench.sections import bindings_table, cpu_key, page_sections, readme_table
 from bench.storm.figures import TITLES as STORM_TITLES
 from bench.summary import (
+    BINDINGS_TABLE,
     COMPARED_STORE,
     PAGE_TABLES,
     PEAK_MEMORY,
-    PROTOCOLS,
     README_CLUSTERS,
     THROUGHPUT,
     Key,
@@ -49,9 +49,7 @@ PANELS = {
 """The rows of each panel in the README's picture."""
 README_ROWS = set(chain(README_CLUSTERS, *PANELS.values(), THROUGHPUT, map(cpu_key, THROUGHPUT)))
 """The rows that the README needs from `make bench`, with the others of their throughput curves."""
-SHOWN = README_ROWS.union(
-    map(cpu_key, PROTOCOLS), *(table.labels for table in PAGE_TABLES.values())
-)
+SHOWN = README_ROWS.union(*(table.row_keys() for table in (BINDINGS_TABLE, *PAGE_TABLES.values())))
 WHOLE_GROUPS = PLANNED_TITLES | WIDE_TITLES
 """Their tables summarize all rows."""
 TITLES = {name: group.title for name, group in PUBLISHED.items()}
@@ -109,6 +107,7 @@ def publish(results: Path, root: Path) -> None:
     all_tables.write_text(tables(list(rows.values())))
     rows |= _peak_memory(rows.values())
     replace_sections(root / "docs/reference/benchmarks.md", page_sections(rows))
+    replace_sections(root / "docs/reference/protocol.md", {"bindings": bindings_table(rows)})
     replace_sections(root / "README.md", {"figures": readme_table(rows)})
     (root / "docs/images/benchmark.svg").write_text(
         chart({title: [rows[key] for key in keys] for title, keys in PANELS.items()}, IN_FLIGHT)

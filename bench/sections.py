@@ -7,7 +7,7 @@ from statistics import median
 
 from bench.harness.rows import CPU_SUFFIX, Row, ratios, spread
 from bench.planned import figures as planned
-from bench.summary import PAGE_TABLES, README_TABLE, Key, Table
+from bench.summary import BINDINGS_TABLE, PAGE_TABLES, README_TABLE, Key, Table
 from bench.wide import page as wide
 from kvnode.loadgen.results import figure
 
@@ -26,12 +26,12 @@ def page_sections(rows: Rows) -> dict[str, str]:
 
 
 def _page_table(rows: Rows, table: Table, runs: Sequence[str]) -> str:
-    cpu_head = [f"CPU per request: {', '.join(table.sides)}"] if table.shows_cpu else []
+    cpu_head = [f"{head}: {', '.join(table.sides)}" for head in table.cpu_columns.values()]
     lines = []
     for key, label in table.labels.items():
         if row := rows.get(key):
             verdict = _verdict(row, table.sides)
-            cpu = [", ".join(_medians(rows[cpu_key(key)]))] if table.shows_cpu else []
+            cpu = [", ".join(_medians(rows[cpu_key(key, suffix)])) for suffix in table.cpu_columns]
             run = str(runs.index(row.conditions) + 1)
             lines.append([label, *_medians(row), _ratios(row), verdict, *cpu, run])
     return markdown(["measure", *table.sides, "ratio", "ahead", *cpu_head, "run"], lines)
@@ -48,9 +48,22 @@ def readme_table(rows: Rows) -> str:
     return markdown(["median; the better one is bold", *README_TABLE.sides], lines)
 
 
-def cpu_key(throughput: Key) -> Key:
+def bindings_table(rows: Rows) -> str:
+    """Returns kvnode's medians, and the conditions of their run."""
+    table = BINDINGS_TABLE
+    keys = [key for key in table.labels if key in rows]
+    lines = []
+    for key in keys:
+        own = [rows[key], *(rows[cpu_key(key, suffix)] for suffix in table.cpu_columns)]
+        lines.append([table.labels[key], *(_medians(row)[1] for row in own)])
+    runs = "; ".join(dict.fromkeys(rows[key].conditions for key in keys))
+    head = ["load", "throughput", *table.cpu_columns.values()]
+    return f"{markdown(head, lines)}\n\nMeasured by `make bench ARGS=bindings`: {runs}."
+
+
+def cpu_key(throughput: Key, suffix: str = CPU_SUFFIX) -> Key:
     group, name = throughput
-    return group, name + CPU_SUFFIX
+    return group, name + suffix
 
 
 def markdown(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:

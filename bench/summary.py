@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from bench.comparisons import cores, protocols, python_clients, single_list
+from bench.comparisons import cores, protocols, python_clients, single_list, sustained
 from bench.comparisons.clusters import FROZEN, KILLED
 from bench.comparisons.requests import IN_FLIGHT, LIST_PARTS, LIST_WRITES, list_name, point_name
 from bench.groups import IMPORT_PART
-from bench.harness.rows import CPU_SUFFIX, FULL_KEYS
+from bench.harness.rows import CLIENT_CPU_SUFFIX, CPU_SUFFIX, FULL_KEYS
 from bench.large_stores.stores import STORES
+from bench.native.rows import BINDING_LOADS, NATS_LOADS
 
 Key = tuple[str, str]
 """The group and the name of a row."""
@@ -23,9 +24,17 @@ Key = tuple[str, str]
 class Table(NamedTuple):
     labels: Mapping[Key, str]
     sides: tuple[str, str] = ("etcd", "kvnode")
-    shows_cpu: bool = False
-    """It has a column for the members' CPU time per request."""
+    cpu_columns: Mapping[str, str] = {}
+    """The heads of its columns of CPU time, by the suffix of the rows that they show."""
 
+    def row_keys(self) -> set[Key]:
+        """Returns all rows that it needs."""
+        suffixes = "", *self.cpu_columns
+        return {(group, name + suffix) for group, name in self.labels for suffix in suffixes}
+
+
+MEMBERS_CPU = {CPU_SUFFIX: "CPU per request"}
+BOTH_CPUS = {CPU_SUFFIX: "members' CPU", CLIENT_CPU_SUFFIX: "client's CPU"}
 
 PLACES = {"zones": "Three zones", "production": "Loopback"}
 """The groups that measure throughput, and where their members are."""
@@ -127,15 +136,22 @@ README_TABLE = Table(
     }
 )
 PAGE_TABLES = {
-    "throughput": Table(THROUGHPUT, shows_cpu=True),
+    "throughput": Table(THROUGHPUT, cpu_columns=MEMBERS_CPU),
+    "sustained": Table({("sustained", name): name for name in sustained.UNITS}),
+    **{
+        group: Table({(group, name): name for name in NATS_LOADS}, ("NATS", "kvnode"), BOTH_CPUS)
+        for group in ("nats", "nats_python")
+    },
     "latency": Table(LATENCY),
     "single_list": Table(SINGLE_LIST),
     "workloads": Table(WORKLOADS),
     "put_batch": Table(PUT_BATCH, ("`put`", "`put_batch`")),
     "cores": Table(CORES),
-    "protocols": Table(PROTOCOLS, ("gRPC", "ZeroMQ"), shows_cpu=True),
+    "protocols": Table(PROTOCOLS, ("gRPC", "ZeroMQ"), MEMBERS_CPU),
     "outages": Table(OUTAGES),
     "large stores": Table(LARGE_STORES),
     "resources": Table(RESOURCES),
 }
 """The tables of docs/reference/benchmarks.md, by the name in their markers."""
+BINDINGS_TABLE = Table({("bindings", name): name for name in BINDING_LOADS}, cpu_columns=BOTH_CPUS)
+"""The table of docs/reference/protocol.md, which shows only kvnode's side."""

@@ -204,12 +204,12 @@ def node(source: Path = HERE / "node") -> Path:
     return cached(source.name, source, version, make, ("package.json", "package-lock.json"))
 
 
-def javascript_binding(folder: Path) -> Path:
+def javascript_binding(folder: Path, bindings: Path = BINDINGS) -> Path:
     """Copies the JavaScript binding into `folder`, prepares it for use, and returns its path."""
-    source, package = BINDINGS / "javascript", folder / "bindings" / "javascript"
+    source, package = bindings / "javascript", folder / "bindings" / "javascript"
     shutil.copytree(source, package, ignore=shutil.ignore_patterns("node_modules"))
     (package / "node_modules").symlink_to(node(source) / "node_modules")
-    (folder / "kvnode").symlink_to(BINDINGS.parent / "kvnode")
+    (folder / "kvnode").symlink_to(bindings.parent / "kvnode")
     build(["node", "tools/build_schemas.js"], package)
     return package
 

@@ -82,7 +82,8 @@ def test_a_round_beyond_the_limit_fails_the_run_and_is_saved(
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
     """A copy of the pages that get figures."""
-    for name in ("README.md", "docs/reference/benchmarks.md", "docs/images/benchmark.svg"):
+    pages = "README.md", "docs/reference/benchmarks.md", "docs/reference/protocol.md"
+    for name in (*pages, "docs/images/benchmark.svg"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
     return tmp_path
@@ -324,6 +325,10 @@ def test_two_builds_are_compared(
         ("logins", 3),
         ("native_port", 16),
         ("mass_delete", 3),
+        ("nats", 33),
+        ("nats_python", 33),
+        ("bindings", 27),
+        ("sustained", 6),
     ],
 )
 def test_a_group_has_all_its_rows(tmp_path: Path, name: str, count: int) -> None:

@@ -1,6 +1,6 @@
-"""Builds and runs the programs that send the load: go/ and load.py.
+"""Builds and runs the programs that send the load: go/, load.py, load.mjs and plain_sockets.py.
 
-A program's only argument is a `Job` in JSON, plus `urls`. The scheme `nats:` selects NATS's client.
+A program's last argument is a `Job` in JSON, plus `urls`. The scheme `nats:` selects NATS's client.
 Connection n goes to URL n, round-robin. After the warm-up, and again after `seconds`, the program
 prints three totals so far: its completed requests, the seconds, and its CPU seconds.
 """
@@ -8,6 +8,7 @@ prints three totals so far: its completed requests, the seconds, and its CPU sec
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
@@ -22,7 +23,7 @@ from tests.ecosystem import programs
 from tests.support.servers.process import Server
 
 HERE = Path(__file__).parent
-BUILT = programs.BUILT / "nats"
+BUILT = programs.BUILT / "native"
 Command = list[str | Path]
 Program = Callable[[Path | None], Command]
 """Takes a checkout of kvnode, and returns the command that uses its client. None means NATS."""
@@ -83,13 +84,28 @@ def python(checkout: Path | None) -> Command:
     return [interpreter, HERE / "load.py"]
 
 
+@cache
+def javascript(checkout: Path | None) -> Command:
+    assert checkout is not None, "there is no program for NATS"
+    folder = BUILT / checkout.name / "javascript"
+    shutil.rmtree(folder, ignore_errors=True)
+    package = programs.javascript_binding(folder, checkout / "bindings")
+    return [programs.tool("node"), HERE / "load.mjs", package / "src/client.js"]
+
+
+def plain_sockets(message_requests: int) -> Program:
+    """This program needs no client, so it is the same for every checkout."""
+    return lambda _: [sys.executable, HERE / "plain_sockets.py", str(message_requests)]
+
+
 def arguments(job: Job, urls: Sequence[str]) -> list[str]:
     return [json.dumps(asdict(job) | {"urls": urls})]
 
 
-def fill(urls: Sequence[str]) -> None:
-    """Writes all keys of a job. In NATS, it creates their bucket first."""
-    subprocess.run([*go(ROOT), *arguments(Job("fill", tasks=100), urls)], check=True)
+def fill(urls: Sequence[str], tasks: int = 100, keys: int = Job.keys) -> None:
+    """Writes each key once. In NATS, it creates their bucket first."""
+    job = Job("fill", tasks=tasks, keys=keys)
+    subprocess.run([*go(ROOT), *arguments(job, urls)], check=True)
 
 
 def measure(command: Command, job: Job, urls: Sequence[str], members: Sequence[Server]) -> Cost:

@@ -11,7 +11,7 @@ from typing import Any
 from urllib.request import urlopen
 
 from bench.harness.servers import TIMEOUT_SECONDS
-from bench.nats import programs
+from bench.native import programs
 from tests.support.servers.process import Server, free_ports
 from tests.support.waiting import wait_until
 
