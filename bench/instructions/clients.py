@@ -133,7 +133,7 @@ class NativeConnection(Connection):
 
     def call(self, kind: Kind, body: bytes) -> None:
         self._sequence += 1
-        request = self._sequence, kind, self._sequence, body
+        request = self._sequence, kind, 0 if kind == Kind.RANGE else self._sequence, body
         oldest = self._sequence - self.in_flight
         self._send(native.encode_requests(self._session, oldest, [request]))
         self.in_flight += 1

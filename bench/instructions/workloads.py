@@ -69,6 +69,13 @@ class Driver:
     def read(self, member: int) -> None:
         self._grpc[member].call("KV/Range", messages.range_request(self._random.choice(self._keys)))
 
+    def native_put(self, member: int) -> None:
+        self._native[member].call(Kind.PUT, messages.put_request(CONFIG, VALUE))
+
+    def native_read(self, member: int) -> None:
+        request = messages.range_request(self._random.choice(self._keys), serializable=True)
+        self._native[member].call(Kind.RANGE, request)
+
     def put_many(self, member: int) -> None:
         for _ in range(BATCH_PUTS):
             self.put(member)
@@ -161,5 +168,7 @@ WORKLOADS = {
     "list": Workload(f"a page of {PAGE_KEYS} keys", Driver.list_page, 6),
     "list_large": Workload("a listed key with a value of 5 kB", Driver.list_large, 3, PAGE_KEYS),
     "ingest": Workload("a key of a batch over ZeroMQ", Driver.ingest, INGEST_STEPS, INGESTED_KEYS),
+    "native_put": Workload("a single put over ZeroMQ", Driver.native_put, 30),
+    "native_read": Workload("a single serializable read over ZeroMQ", Driver.native_read, 30),
     "idle": Workload("an idle second", Driver.idle, 1),
 }
