@@ -34,7 +34,7 @@ from libc.errno cimport ENOMEM, errno
 from libc.string cimport memcmp, memcpy
 from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
 
-from kvnode._core.bytes.buf cimport kv_load_u64, kv_slice_cmp
+from kvnode._core.bytes.buf cimport kv_load_be64, kv_load_u64, kv_slice_cmp
 from kvnode._core.storage.store cimport (
     STATUS_FAILED,
     STATUS_NOT_FOUND,
@@ -63,6 +63,8 @@ cdef extern from * nogil:
 cdef enum:
     HEADER_BYTES = 4096
     BYTES_PER_BUCKET = 512  # of the capacity; a table is frozen when it is less than half full
+    REVISION_BYTES = 8  # each key of TREE_REVS starts with its revision
+    BUCKETS_PER_LINE = 16  # of the processor's cache
 
 # A descent through a skip list.
 ctypedef struct SkipListSearch:
@@ -92,10 +94,19 @@ cdef inline uint64_t used_bytes(const MappedTable *table) noexcept nogil:
 # --- reading --------------------------------------------------------------------------------------
 
 cdef uint32_t hash_of(const MappedTable *table, int tree, kv_slice key) noexcept nogil:
-    """The seed keeps clients from choosing keys that collide."""
+    """The seed keeps clients from choosing keys that collide.
+
+    Records are written and collected in the order of their revisions. So consecutive revisions get
+    adjacent buckets, and most of them don't have to wait for memory.
+    """
     cdef uint64_t state = kv_mix(table.seed + (key.n << 8 | tree))
     cdef uint64_t last = 0
+    cdef uint64_t revision = 0
     cdef size_t at = 0
+    if tree == TREE_REVS and key.n >= REVISION_BYTES:
+        revision = kv_load_be64(key.p)
+        state = kv_mix(state ^ (revision // BUCKETS_PER_LINE))
+        key = kv_slice(key.p + REVISION_BYTES, key.n - REVISION_BYTES)
     while at + 8 < key.n:
         state = kv_mix(state ^ kv_load_u64(key.p + at))
         at += 8
@@ -103,7 +114,7 @@ cdef uint32_t hash_of(const MappedTable *table, int tree, kv_slice key) noexcept
         last = kv_load_u64(key.p + key.n - 8)
     elif key.n:
         memcpy(&last, key.p, key.n)
-    return <uint32_t>kv_mix(kv_mix(state ^ last))
+    return <uint32_t>(kv_mix(kv_mix(state ^ last)) ^ (revision % BUCKETS_PER_LINE))
 
 
 cdef SkipListNode *find_hashed(
@@ -203,7 +214,10 @@ cdef int random_height(MappedTable *table) noexcept nogil:
 
 
 cdef void link(MappedTable *table, SkipListNode *node, SkipListNode **before) noexcept nogil:
-    """Adds the node to its skip list. On each level its position is at or after `before`."""
+    """Adds the node to its skip list. On each level its position is at or after `before`.
+
+    `before` then has the same meaning for the keys that follow the node.
+    """
     cdef Ref ref = <Ref>((<uint8_t *>node - table.nodes) // UNIT_BYTES)
     cdef Ref *position
     cdef int level
@@ -217,6 +231,18 @@ cdef void link(MappedTable *table, SkipListNode *node, SkipListNode **before) no
         if position[0] == 0:
             table.tails[node.tree][level] = node
         kv_release(position, ref)
+        before[level] = node
+
+
+cdef inline bint is_at_finger(const MappedTable *table, const SkipListNode *node) noexcept nogil:
+    """Returns whether a new node belongs right after `table.finger[0]`."""
+    cdef const SkipListNode *previous = table.finger[0]
+    if previous == NULL or previous.tree != node.tree:
+        return False
+    if kv_slice_cmp(key_of(previous), key_of(node)) >= 0:
+        return False
+    cdef const SkipListNode *following = node_at(table, links_of(previous)[0])
+    return following == NULL or kv_slice_cmp(key_of(node), key_of(following)) < 0
 
 
 cdef void table_sort(MappedTable *table) noexcept nogil:
@@ -236,6 +262,8 @@ cdef void table_sort(MappedTable *table) noexcept nogil:
             searching |= step_search(table, &searches[i])
     for i in range(table.unsorted_count):
         link(table, table.unsorted[i], searches[i].before)
+    if table.unsorted_count:
+        table.finger = searches[table.unsorted_count - 1].before
     table.unsorted_count = 0
 
 
@@ -257,6 +285,9 @@ cdef SkipListNode *find_or_add(MappedTable *table, int tree, kv_slice key) noexc
     kv_release(bucket, ref)
     if is_last:
         link(table, node, table.tails[tree])
+    elif table.unsorted_count == 0 and is_at_finger(table, node):
+        # Keys that arrive in order need no search either, such as the deletions of GC.
+        link(table, node, table.finger)
     else:
         # The hash index finds the node at once. Its place in the skip list is searched later,
         # together with others, and at the latest by the commit.

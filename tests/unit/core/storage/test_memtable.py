@@ -291,6 +291,27 @@ def test_many_keys_in_any_order() -> None:
         assert all(txn.get(TREE_KEYS, key.encode()) == value for key, value in expected.items())
 
 
+def test_runs_of_keys_in_order_between_other_keys() -> None:
+    """A run needs no search, until it meets another key, turns back or changes the tree."""
+    writer, reader, _ = open_pair(32 * MIB)
+    rng, expected = random.Random(1), {TREE_KEYS: set(), TREE_REVS: set()}
+    for _ in range(300):
+        tree, start = rng.choice(list(expected)), rng.randrange(100_000)
+        numbers = range(start, start + rng.randrange(1, 200), rng.choice([1, 3]))
+        keys = [number.to_bytes(8) + bytes(8) for number in numbers]
+        expected[tree].update(keys)
+        with writer.begin_write() as txn:
+            for key in keys:
+                txn.put(tree, key, key)
+            txn.commit()
+    with reader.begin_read() as txn:
+        for tree, keys in expected.items():
+            assert [key for key, _ in txn.items(tree)] == sorted(keys)
+            assert all(txn.get(tree, key) == key for key in keys)
+            # A seek descends through the upper levels of the skip list, which a scan never uses.
+            assert all(next(iter(txn.items(tree, key)))[0] == key for key in list(keys)[:300])
+
+
 def test_an_append_must_follow_the_keys_of_every_layer() -> None:
     writer, _, _ = open_pair()
     with writer.begin_write() as txn:
