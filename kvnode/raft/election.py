@@ -101,12 +101,6 @@ def refuse_vote(r: RaftState, message: Message) -> None:
     r.send_to(message.sender, kind, reject=True, commit=commit, commit_term=r.log.term(commit))
 
 
-def learn_commit(r: RaftState, message: Message) -> None:
-    """Adopt the sender's commit index if this log contains the same entry."""
-    if message.commit > r.log.committed and r.log.matches(message.commit, message.commit_term):
-        replication.commit_to(r, message.commit)
-
-
 def on_vote_durable(r: RaftState) -> None:
     """Count a candidate's own vote once it is on disk."""
     if r.role == CANDIDATE and r.own_vote_is_durable():
@@ -119,7 +113,7 @@ def on_vote_request(r: RaftState, message: Message) -> None:
     Learners vote too. A learner may not know yet that it was promoted, and no leader may be
     electable without its vote.
     """
-    learn_commit(r, message)
+    replication.learn_commit(r, message)
     is_pre_vote = message.type == types.PRE_VOTE
     may_vote = (
         r.vote == message.sender
@@ -162,7 +156,7 @@ def _defer_to(r: RaftState, request: Message) -> None:
 
 def on_vote_response(r: RaftState, message: Message) -> None:
     """Count a vote if it belongs to the current campaign."""
-    learn_commit(r, message)
+    replication.learn_commit(r, message)
     granted = not message.reject
     if message.type == types.PRE_VOTE_RESPONSE:
         if r.role == PRE_CANDIDATE and (message.reject or message.term == r.term + 1):

@@ -362,7 +362,7 @@ class RaftNode(RaftState):
         elif kind == types.SNAPSHOT:
             heartbeats.on_snapshot(self, message)
         elif kind == READ_INDEX_RESPONSE:
-            election.learn_commit(self, message)
+            replication.learn_commit(self, message)
             reads.on_read_index_response(self, message)
         elif kind == TIMEOUT_NOW and self.promotable():
             self.add_event(Cause.TAKING_OVER, message.sender)

@@ -255,6 +255,12 @@ def commit_to(r: RaftState, index: Index) -> None:
         r.uncommitted_bytes -= r.uncommitted.popleft()[1]
 
 
+def learn_commit(r: RaftState, message: Message) -> None:
+    """Adopt the sender's commit index if this log contains the same entry."""
+    if message.commit > r.log.committed and r.log.matches(message.commit, message.commit_term):
+        commit_to(r, message.commit)
+
+
 def _enact_next_change(r: RaftState) -> None:
     """Put a committed change into effect. `membership` has the rules."""
     index, change = r.log.changes.popleft()
