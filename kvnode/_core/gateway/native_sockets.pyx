@@ -27,7 +27,9 @@ This module does no I/O itself. server/gateway/native/connector creates the tran
 from collections import deque
 from itertools import islice
 
+from cpython.bytearray cimport PyByteArray_Resize
 from libc.stdint cimport INT64_MAX, uint8_t
+from libc.string cimport memcpy
 
 from kvnode._core.codec.native cimport CREDIT_BYTES, HEADER_BYTES, HELLO_MS, PIECE_BYTES
 from kvnode._core.net.sockets cimport getpeername, sockaddr, socklen_t
@@ -111,7 +113,9 @@ cdef class NativeSocket:
             # The Unix socket's transport may still refer to the old buffer, so it must not change.
             self.unread = self.unread[self.unread_at :]
             self.unread_at = 0
-        self.unread += (<char *> self.table.buffer)[:n]
+        cdef size_t at = len(self.unread)
+        PyByteArray_Resize(self.unread, at + n)
+        memcpy(<char *> self.unread + at, <char *> self.table.buffer, n)
         self.pass_input()
         self.table.accounts.maybe_measure()
 

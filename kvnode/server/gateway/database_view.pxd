@@ -1,7 +1,12 @@
 """C types for database_view.py."""
 
+from kvnode._core.shared.counters cimport SharedCounters
+
+cdef int APPLYING, GENERATION, QUARANTINE
+
 cdef class DatabaseView:
-    cdef public object layout, quota_bytes, counters, number, store, reader, generation
+    cdef public SharedCounters counters
+    cdef public object layout, quota_bytes, number, store, reader, generation
     cdef public object long_readers, borrowed
     cdef public bint has_snapshot
     cdef bint _may_have_flushed_tables

@@ -1,7 +1,11 @@
 """C types for gateway.py."""
 
+cimport cython
+
 from kvnode._core.shared.counters cimport SharedCounters
 from kvnode.server.gateway.database_view cimport DatabaseView
+from kvnode.server.gateway.native.admin cimport NativeAdmin
+from kvnode.server.gateway.native.port cimport NativePort
 from kvnode.server.gateway.requests.linearizable_reads cimport LinearizableReads
 from kvnode.server.gateway.requests.open_proposals cimport OpenProposals
 from kvnode.server.gateway.turns cimport TurnScheduler
@@ -16,13 +20,16 @@ cdef class Gateway:
     cdef public SharedCounters counters
     cdef LinearizableReads _reads
     cdef OpenProposals _proposals
-    cdef object _own_responses, _lease_calls, _native
+    cdef NativePort _native
+    cdef object _own_responses, _lease_calls, _compactions, _hashes
+    cdef object _writers, _http2, _dispatcher, _accounts, _scheduler
     cdef public object cluster, paths, watches, ports, readiness, on_session_lost, on_removed
     cdef public bint quarantined, applier_ready, waiting, will_flush
 
     cpdef pump(self)
     cpdef bint has_waiting_clients(self)
     cdef _set_waiting(self, bint waiting)
+    @cython.locals(admin=NativeAdmin)
     cdef _send_writes(self)
     cdef _serve_from_database(self)
     cdef _send_responses(self)

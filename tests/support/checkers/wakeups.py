@@ -37,8 +37,9 @@ def unscheduled_work(gateway: Gateway) -> list[str]:
         }
     if gateway.ports is not None:
         native = gateway.ports.native
+        may_read = native.serving and not paths.proposals.is_full()
         work |= {
-            "native input": native.messages.wants_turn and native.serving and not native.overloaded,
+            "native input": native.messages.wants_turn and may_read,
             "native requests": native.admin.wants_turn or native.conns.wants_turn,
             "native responses": native.conns.needs_flush,
         }

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from time import monotonic_ns
 
 import zmq
 
@@ -106,11 +107,10 @@ class NativePort:
         self.turns.every(SWEEP_SECONDS, self.sweep)
         self.on_socket()
 
-    @property
-    def overloaded(self) -> bool:
-        return self.proposals.is_full()
+    def on_socket(self) -> None:
+        self.read_socket(pumped=False)
 
-    def on_socket(self, pumped: bool = False) -> None:
+    def read_socket(self, pumped: bool) -> None:
         """Empty the socket, and handle a share of the messages. `pumped`: a turn has just ended.
 
         The descriptor is edge-triggered, and a send consumes the edge of input that has arrived in
@@ -120,8 +120,8 @@ class NativePort:
         until = work_done() + QUEUE_SHARE
         for _ in range(DRAINS_MAX):
             sends = self.conns.sends
-            is_overloaded = self.overloaded
-            count = self.messages.drain(monotonic_us(), self.serving and not is_overloaded)
+            is_overloaded = self.proposals.is_full()
+            count = self.messages.drain(monotonic_ns() // 1000, self.serving and not is_overloaded)
             if (is_overloaded or self.sockets.waiting) and not self.is_reassuring:
                 self.reassure_later()
             if armed:
@@ -144,7 +144,7 @@ class NativePort:
     def reassure(self) -> None:
         """Show the clients that wait that the gateway is alive, for as long as there are any."""
         self.is_reassuring = False
-        if self.overloaded or self.sockets.waiting:
+        if self.proposals.is_full() or self.sockets.waiting:
             self.messages.reassure_writers()
             self.turns.soon()  # it reads the socket after these sends, and sets the timer again
 

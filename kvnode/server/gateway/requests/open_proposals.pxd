@@ -19,5 +19,6 @@ cdef class OpenProposals:  # in the order of the dataclass
 
     cpdef send_queued(self)
     cpdef on_results(self, results)
+    cpdef bint is_full(self)
     cpdef forget_finished(self)
     cdef _send(self, number)

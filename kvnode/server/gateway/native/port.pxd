@@ -1,0 +1,22 @@
+"""C types for port.py."""
+
+cimport cython
+from libc.stdint cimport uint64_t
+
+from kvnode.server.gateway.requests.open_proposals cimport OpenProposals
+from kvnode.server.gateway.turns cimport TurnScheduler
+
+cdef dict armed
+cdef object monotonic_ns, work_done
+cdef int DRAINS_MAX
+cdef uint64_t QUEUE_SHARE
+
+cdef class NativePort:
+    cdef public TurnScheduler turns
+    cdef public OpenProposals proposals
+    cdef public bint serving, is_reassuring
+    cdef public object loop, pump, curve, socket, accounts, sockets, connector, conns, messages
+    cdef public object admin
+
+    @cython.locals(until=uint64_t, count=Py_ssize_t, is_overloaded=bint)
+    cpdef read_socket(self, bint pumped)
