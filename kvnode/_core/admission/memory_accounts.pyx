@@ -222,7 +222,10 @@ cdef class MemoryAccounts:
             [holder.message_bytes for holder in self.holders if holder.admitted]
         )
         assert 0 <= self.whole_bytes <= self.out_bytes
-        assert self.reserved_bytes == 0 or any([account.write_bytes for account in self.table])
+        # The gateway's own writes have no size, so only their references show that they are open.
+        has_own_writes = self.table[NODE_ACCOUNT].refs > 1
+        has_writes = has_own_writes or any([account.write_bytes for account in self.table])
+        assert self.reserved_bytes == 0 or has_writes, "memory is reserved for no write"
         assert self.holders.issuperset(self.paused), "a closed connection is paused"
 
     def connection_labels(self) -> list:
