@@ -33,22 +33,26 @@ export function asInteger(name, value, type) {
   return BigInt(value);
 }
 
-/** Returns the entries of an object literal, whose keys must be among `known`. */
-export function entriesOf(name, value, known) {
+/** Returns the keys of an object literal, which must be among `known`. */
+export function keysOf(name, value, known) {
   if (Object.prototype.toString.call(value) !== '[object Object]') {
     throw wrongType(name, 'an object', value);
   }
-  const unknown = Object.keys(value).find(key => !known.includes(key));
+  const keys = Object.keys(value);
+  const unknown = keys.find(key => !known.includes(key));
   if (unknown !== undefined) {
     throw new TypeError(`${name} has no field "${unknown}"; it has ${known.join(', ') || 'none'}`);
   }
-  return Object.entries(value);
+  return keys;
 }
 
 /** Returns the options that are not undefined. */
 export function asOptions(value, ...known) {
-  const entries = entriesOf('the options object', value, known);
-  return Object.fromEntries(entries.filter(([, option]) => option !== undefined));
+  const options = {};
+  for (const key of keysOf('the options object', value, known)) {
+    if (value[key] !== undefined) options[key] = value[key];
+  }
+  return options;
 }
 
 export function asTimeout(value) {

@@ -3,7 +3,7 @@
 
 import { isMainThread } from 'node:worker_threads';
 import {
-  asBytes, asOptions, asPuts, asString, asTimeout, entriesOf, wrongType,
+  asBytes, asOptions, asPuts, asString, asTimeout, keysOf, wrongType,
 } from './arguments.js';
 import { Code, KvnodeError } from './errors.js';
 import { Lease } from './lease.js';
@@ -47,7 +47,7 @@ export class Client {
       throw new TypeError("an endpoint can't contain a login; use the options user and password");
     }
     if (curve !== undefined) {
-      entriesOf('curve', curve, CURVE_KEYS);
+      keysOf('curve', curve, CURVE_KEYS);
       // With a missing key, libzmq might not encrypt. No message may show a secret.
       if (!CURVE_KEYS.every(name => typeof curve[name] === 'string' && curve[name].length === 40)) {
         throw new TypeError(`curve needs ${CURVE_KEYS.join(', ')}, each 40 characters of Z85`);

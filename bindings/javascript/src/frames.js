@@ -50,13 +50,14 @@ export function isProof(frame, routingId) {
 }
 
 export function encodeRequest({ id, kind, window = 0, sequence, body }) {
-  const head = Buffer.alloc(REQUEST_HEAD_BYTES);
-  head.writeUInt32LE(id, 0);
-  head.writeUInt32LE(body.length, 4);
-  head.writeUInt8(kind.number, 8);
-  head.writeUInt32LE(window, 12);
-  head.writeBigUInt64LE(sequence, 16);
-  return Buffer.concat([head, body]);
+  const item = Buffer.allocUnsafe(body.length + REQUEST_HEAD_BYTES); // Each byte is written below.
+  item.writeUInt32LE(id, 0);
+  item.writeUInt32LE(body.length, 4);
+  item.writeUInt32LE(kind.number, 8); // With three bytes of zeros.
+  item.writeUInt32LE(window, 12);
+  item.writeBigUInt64LE(sequence, 16);
+  item.set(body, REQUEST_HEAD_BYTES);
+  return item;
 }
 
 export function encodeUint32(number) {

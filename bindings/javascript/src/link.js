@@ -44,10 +44,11 @@ export class Link {
     if (this.#closed) throw new KvnodeError(Code.CANCELLED, 'the client is closed');
     do this.#lastId = (this.#lastId + 1) >>> 0; while (this.#requests.has(this.#lastId));
     const expire = () => this.#giveUp(request, new KvnodeError(Code.TIMEOUT, this.#lastFailure));
-    Object.assign(request, {
-      id: this.#lastId, sequence: 0n, attemptsInDoubt: 0, patience: 1,
-      deadline: setTimeout(expire, timeout),
-    });
+    request.id = this.#lastId;
+    request.sequence = 0n;
+    request.attemptsInDoubt = 0;
+    request.patience = 1;
+    request.deadline = setTimeout(expire, timeout);
     this.#requests.set(request.id, request);
     // Requests from the same turn of the event loop are sent in one frame.
     this.#unsent.add(request);
@@ -176,7 +177,8 @@ export class Link {
 
   #startAttempt(request, connection) {
     this.#unsent.delete(request);
-    Object.assign(request, { connection, parts: [] });
+    request.connection = connection;
+    request.parts = [];
     if (request.kind.write) request.attemptsInDoubt += 1;
   }
 

@@ -2,7 +2,8 @@
 
 import { readFileSync } from 'node:fs';
 import protobuf from 'protobufjs';
-import { asBytes, asInteger, asString, entriesOf, wrongType } from './arguments.js';
+import { asBytes, asInteger, asString, keysOf, wrongType } from './arguments.js';
+import { converterOf } from './plain_objects.js';
 
 const kind = (number, name, traits) => (
   { number, request: `${name}Request`, response: `${name}Response`, ...traits });
@@ -24,6 +25,9 @@ export const WATCH = kind(61, 'Watch', { stream: true });
 
 const schemas = protobuf.Root.fromJSON(
   JSON.parse(readFileSync(new URL('schemas.json', import.meta.url))));
+const types = new Map(); // By name, because a lookup searches all packages.
+const typeOf = name => types.getOrInsertComputed(name, () => schemas.lookupType(name));
+const fieldNames = new Map();
 
 // The field of a Compare that each target reads.
 const OPERANDS = {
@@ -42,19 +46,16 @@ function checkCompare(compare) {
 }
 
 function checked(type, message, name = type.name) {
-  const entries = entriesOf(name, message, Object.keys(type.fields));
-  if (type.name === 'Compare') checkCompare(Object.fromEntries(entries));
+  const known = fieldNames.getOrInsertComputed(type, () => Object.keys(type.fields));
+  const keys = keysOf(name, message, known);
+  if (type.name === 'Compare') checkCompare({ ...message });
   for (const { oneof } of type.oneofsArray) {
     if (oneof.filter(one => Object.hasOwn(message, one)).length > 1) {
       throw new TypeError(`${name} may have only one of ${oneof.join(', ')}`);
     }
   }
-  const fields = Object.fromEntries(entries.map(([key, value]) => {
-    const field = type.fields[key].resolve();
-    if (!field.repeated) return [key, checkedValue(field, value)];
-    if (!Array.isArray(value)) throw wrongType(key, 'an array', value);
-    return [key, Array.from(value, one => checkedValue(field, one))];
-  }));
+  const fields = {};
+  for (const key of keys) fields[key] = checkedField(type.fields[key].resolve(), message[key]);
   return type.name === 'RangeRequest' ? withSortOrder(fields) : fields;
 }
 
@@ -62,6 +63,12 @@ function checked(type, message, name = type.name) {
 function withSortOrder(range) {
   const { sort_target = 'KEY', sort_order = 'NONE' } = range;
   return sort_target !== 'KEY' && sort_order === 'NONE' ? { ...range, sort_order: 'ASCEND' } : range;
+}
+
+function checkedField(field, value) {
+  if (!field.repeated) return checkedValue(field, value);
+  if (!Array.isArray(value)) throw wrongType(field.name, 'an array', value);
+  return Array.from(value, one => checkedValue(field, one));
 }
 
 function checkedValue({ name, type, resolvedType, long }, value) {
@@ -86,24 +93,23 @@ export function isReadOnly({ success = [], failure = [] }) {
 
 /** Errors: TypeError or RangeError, unless `message` has exactly the types of the schema. */
 export function encode(name, message) {
-  const type = schemas.lookupType(name);
+  const type = typeOf(name);
   return type.encode(type.fromObject(checked(type, message))).finish();
 }
 
 export function decode(name, bytes) {
-  const type = schemas.lookupType(name);
-  // 64-bit integers become BigInt, because a Number would round the session ID.
-  const message = type.toObject(type.decode(bytes), { longs: BigInt, enums: String, defaults: true });
+  const type = typeOf(name);
+  const message = converterOf(type)(type.decode(bytes));
   shareStamps(message);
   return message;
 }
 
 // Only the first key of a revision arrives with its stamp. This gives it to the others.
 function shareStamps({ kvs, events = [], responses = [] }) {
-  const stamps = new Map();
+  let stamps; // Most responses have none.
   for (const kv of kvs ?? events.flatMap(event => [event.kv, event.prev_kv])) {
-    if (kv?.stamp) stamps.set(kv.mod_revision, kv.stamp);
-    else if (kv) kv.stamp = stamps.get(kv.mod_revision) ?? null;
+    if (kv?.stamp) (stamps ??= new Map()).set(kv.mod_revision, kv.stamp);
+    else if (kv) kv.stamp = stamps?.get(kv.mod_revision) ?? null;
   }
   for (const one of responses) shareStamps(one.response_range ?? one.response_txn ?? {});
 }

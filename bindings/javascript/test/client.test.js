@@ -6,9 +6,11 @@ import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import test from 'node:test';
 import { Worker } from 'node:worker_threads';
+import protobuf from 'protobufjs';
 import { Client, Code } from 'kvnode';
 import { StoreReplacedError } from '../src/errors.js';
 import { WATCH, encode } from '../src/messages.js';
+import { converterOf } from '../src/plain_objects.js';
 import { Watch } from '../src/watch.js';
 
 const endpoint = process.env.KVNODE_TEST_ENDPOINT;
@@ -140,6 +142,29 @@ test('the types declare every method', () => {
   const [body] = declared.match(/^export class Client .*?^}/ms);
   const methods = Array.from(body.matchAll(/^ {2}(\w+)[(<]/gm), match => match[1]);
   assert.deepEqual(methods.sort(), Object.getOwnPropertyNames(Client.prototype).sort());
+});
+
+test('each message becomes the object that protobufjs would make', () => {
+  const schemas = protobuf.Root.fromJSON(
+    JSON.parse(readFileSync(new URL('../src/schemas.json', import.meta.url)))).resolveAll();
+  const typesIn = space => space.nestedArray.flatMap(one => (
+    [...(one instanceof protobuf.Type ? [one] : []), ...(one.nestedArray ? typesIn(one) : [])]));
+  const samples = { bytes: Buffer.from('b'), string: 's', bool: true, int64: -3n << 40n, uint64: 3n << 62n };
+  const filled = (type, depth) => Object.fromEntries(type.fieldsArray.map(field => {
+    const inner = field.resolvedType;
+    let value = samples[field.type] ?? 1;
+    if (inner instanceof protobuf.Type) value = depth > 0 ? filled(inner, depth - 1) : {};
+    return [field.name, field.repeated ? [value, value] : value];
+  }));
+  const types = typesIn(schemas);
+  assert.ok(types.length > 100);
+  for (const type of types) {
+    for (const fields of [{}, filled(type, 0), filled(type, 3)]) {
+      const message = type.decode(type.encode(type.fromObject(fields)).finish());
+      const wanted = type.toObject(message, { longs: BigInt, enums: String, defaults: true });
+      assert.deepEqual(converterOf(type)(message), wanted, type.name);
+    }
+  }
 });
 
 testClient('many requests and watches at once', async (client, key) => {
