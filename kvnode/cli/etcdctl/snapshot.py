@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from kvnode.base.errors import ConfigError, DiskError, KvnodeError, command_line_text
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.base.progress import Progress
+from kvnode.base.system.garbage_collection import rare_garbage_collection
 from kvnode.cli.fault import (
     EXIT_ARGS,
     EXIT_DATA_LOST,
@@ -216,6 +217,7 @@ def status(args: Args) -> None:
     switch("mark-compacted", "Implied by --bump-revision; accepted as in etcdutl", default=None),
     *PROGRESS_FLAGS,
 )
+@rare_garbage_collection()
 def restore(args: Args) -> None:
     """Creates a member's data directory from a snapshot.
 

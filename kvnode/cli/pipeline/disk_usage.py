@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
+from kvnode.base.system.garbage_collection import rare_garbage_collection
 from kvnode.cli.fault import Fault
 from kvnode.cli.flags import Args, Flag, number
 from kvnode.cli.global_flags import client_command, connect
@@ -56,7 +56,7 @@ def du(args: Args) -> None:
         "limit": args.limit,
         "top": args.top,
     }
-    with open_display(args) as display, _without_garbage_collection():
+    with open_display(args) as display, rare_garbage_collection():
         if args.snapshot is not None:
             usage = _snapshot_usage(args.snapshot, display, options)
         else:
@@ -81,16 +81,6 @@ def _snapshot_usage(path: str, display: Display, options: dict[str, Any]) -> Usa
             progress=display.progress,
             **options,
         )
-
-
-@contextmanager
-def _without_garbage_collection() -> Iterator[None]:
-    """Records form no reference cycles. The search for cycles would take a quarter of the time."""
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.enable()
 
 
 @contextmanager

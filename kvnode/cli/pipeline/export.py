@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 
+from kvnode.base.system.garbage_collection import rare_garbage_collection
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag, switch, when
@@ -48,6 +49,7 @@ from kvnode.cli.pipeline.resources import open_cluster_or_archive
     when("at", f"Export the keys as they were at {WHEN_HELP}"),
     *ARCHIVE_FLAGS,
 )
+@rare_garbage_collection()
 def export(args: Args) -> None:
     """Writes the keys under a prefix to a file, or prints them.
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import sys
 from collections.abc import Iterable, Iterator
@@ -11,6 +10,7 @@ from io import BufferedReader
 from typing import TYPE_CHECKING, Any, cast
 
 from kvnode.base.errors import command_line_text
+from kvnode.base.system.garbage_collection import rare_garbage_collection
 from kvnode.base.text.times import When
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS, open_source
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_IO, Fault
@@ -48,8 +48,6 @@ if TYPE_CHECKING:
     from kvnode.pipeline.recorded_past import RecordedPast
 
 _NAME_THE_DIRECTORY = "an environment has its own layers; --env-dir DIR says where .kvnode.yml is"
-_OBJECTS_PER_COLLECTION = 1_000_000
-"""A source is a large tree without cycles, which Python's default of 700 would search often."""
 
 
 @command(
@@ -106,7 +104,7 @@ def _validate_environments(args: Args) -> None:
 def _validate(args: Args, label: str = "") -> None:
     from kvnode import pipeline
 
-    with _source_faults(args), _rare_garbage_collection():
+    with _source_faults(args), rare_garbage_collection():
         validated = pipeline.validate(
             _files(args),
             prefix=args.prefix,
@@ -281,7 +279,7 @@ def _plan_import(
         else:
             with _source_faults(args):
                 source = _files(args)
-        with _source_faults(args), _rare_garbage_collection():
+        with _source_faults(args), rare_garbage_collection():
             plan = pipeline.plan(
                 client,
                 source,
@@ -356,16 +354,6 @@ def _file_options(args: Args) -> dict[str, Any]:
         inline_comments=args.inline_comments or None,
         ignore=() if args.ignore is None else args.ignore.split(","),
     )
-
-
-@contextmanager
-def _rare_garbage_collection() -> Iterator[None]:
-    thresholds = gc.get_threshold()
-    gc.set_threshold(_OBJECTS_PER_COLLECTION)
-    try:
-        yield
-    finally:
-        gc.set_threshold(*thresholds)
 
 
 @contextmanager
