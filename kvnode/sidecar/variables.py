@@ -39,7 +39,7 @@ _SPARE_BYTES = 4096
 """Room for the program's path, and for the interpreter of a script."""
 _POINTER_BYTES = 8
 _LIST_ITEM = re.compile(rb"/([0-9]{1,9})(?:/|\Z)|\[([0-9]{1,9})\]")  # hosts/0, or Spring's hosts[0]
-_MIXED_CASE = re.compile(rb"[A-Z]{2,}_[A-Z0-9_]*[a-z]")
+_MIXED_CASE = rb"([A-Z]{2,}_[A-Z0-9_]*[a-z])"
 _SEPARATORS = f" {punctuation}".encode()
 _TO_UNDERSCORES = bytes.maketrans(_SEPARATORS, b"_" * len(_SEPARATORS))
 
@@ -56,8 +56,9 @@ def name_change_warnings(prefixes: Collection[bytes], keys: Iterable[bytes]) -> 
     The key TF_VAR_region would become TF_VAR_REGION, which is another variable. Its capitals and
     underscores show that its author has already spelled it as a variable.
     """
-    names = (key[len(prefix) :] for key in keys for prefix in prefixes if key.startswith(prefix))
-    if name := next(filter(_MIXED_CASE.match, names), None):
+    pattern = re.compile(b"(?:%s)%s" % (b"|".join(map(re.escape, prefixes)), _MIXED_CASE))
+    if found := next(filter(None, map(pattern.match, keys)), None):
+        name = found.string[found.start(1) :]
         return [f"{_show(name)} becomes {_show(variable_name(name))}; see --keep-names"]
     return []
 

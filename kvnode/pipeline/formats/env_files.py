@@ -28,7 +28,7 @@ _SINGLE_QUOTED = re.compile(r"[^=]*=[^\S\r\n]*'((?:\\.|[^'\\])*+)'", re.DOTALL)
 _REFERENCE = re.compile(r"(?<![\\$])\$\{([\w.]+)\}|\$\{")
 """Group 1 is the name. Programs disagree on the other forms, such as ${A:-b}, $${A} and \\${A}."""
 _NO_NAME = re.compile(r'[;$]|//|.*"')  # another language's comment, variable or quotes
-_NEEDS_NO_QUOTES = re.compile(rb"[\w@%+=:,./-]*")
+_NEEDS_NO_QUOTES = re.compile(rb"[a-zA-Z0-9_@%+=:,./-]*")  # with \w, it would be much slower
 _NOT_ENV = "a name has no quotes and no $ before it, and a comment starts with #"
 _UNKNOWN_REFERENCE = (
     "${...} must be only a name that an earlier line of this file has set; "

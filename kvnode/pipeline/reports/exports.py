@@ -39,7 +39,7 @@ from kvnode.pipeline.source.finding.search import is_bookkeeping
 from kvnode.pipeline.source.kinds import Store, read_store
 from kvnode.pipeline.source.options import PathName
 from kvnode.pipeline.source.parsing.settings import parse_alone
-from kvnode.pipeline.spool import Spool
+from kvnode.pipeline.spool import Spool, key_of
 from kvnode.sidecar.variables import name_change_warnings
 
 _GET_ROWS = "`kvnode get {prefix} --prefix --print-value-only > rows.jsonl`"
@@ -118,7 +118,7 @@ def export(
         *shape_warnings(contents.records, codec, format),
     ]
     if format == "env" and not keep_names:
-        warnings += name_change_warnings([prefix], (record.key for record in contents.records))
+        warnings += name_change_warnings([prefix], map(key_of, contents.records))
     return Exported(contents.revision, contents.records.item_count, contents.leased, warnings)
 
 
@@ -161,7 +161,7 @@ def _encode_settings(
 
         data = encode_document(records, codec, format)
     # The parser of env files is slow, and can't misread a line without quotes.
-    doubtful = re.sub(rb"(?m)^[\w=:,./-]+\n", b"", data) if format == "env" else data
+    doubtful = re.sub(rb"(?m)^(?:[a-zA-Z0-9_=:,./-]++\n)++", b"", data) if format == "env" else data
     if faults := parse_alone(doubtful, format, "").invalid:
         heading = "an import could not read this export; export JSONL, or --exclude the key"
         raise PipelineError(f"{heading}\n{one_line(faults[0].reason)}")
