@@ -8,6 +8,7 @@ needs. Their layout is in RFC 5280, section 4.1. All functions raise ValueError 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import lru_cache
 from ipaddress import ip_address
 
 from cryptography import x509
@@ -65,8 +66,13 @@ def subject_of(certificate: x509.Certificate) -> bytes:
     return bytes(_fields(certificate.tbs_certificate_bytes, SEQUENCE)[SUBJECT].data)
 
 
+@lru_cache(maxsize=32)
 def names_of(certificate: x509.Certificate) -> Certificate:
-    """Returns the common names, host names and addresses, for base/connections/peer_certificate."""
+    """Returns the common names, host names and addresses, for base/connections/peer_certificate.
+
+    The result is cached, because the replicas of a program share a certificate, and connect
+    together. Decoding it takes about a sixth of a server's handshake.
+    """
     signed = certificate.tbs_certificate_bytes
     subject = asn1.encode_der(_fields(signed, SEQUENCE)[SUBJECT])
     parts = asn1.decode_der(list[asn1.SetOf[_Attribute]], subject)
