@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import random
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
@@ -20,9 +22,13 @@ from bench.wide.server.operation import (
 from bench.wide.store import TXN_PUTS_MAX
 
 LISTED_LEASES = 100
+SERVICES = 100
+"""In service discovery, each has a connection and a lease, which it renews by its own clock."""
+RENEWAL_PAUSE_SECONDS_MAX = 0.1
 LOOPBACK = "127.0.0.1"
 OWNED, PURGE = "LeaseOwners/Owned", "LeaseOwners/Purge"
 GRANT, REVOKE, TIME_TO_LIVE = "Lease/LeaseGrant", "Lease/LeaseRevoke", "Lease/LeaseTimeToLive"
+KEEP_ALIVE = "Lease/LeaseKeepAlive"
 
 
 def leases(data: Dataset) -> Iterator[Operation]:
@@ -34,7 +40,14 @@ def leases(data: Dataset) -> Iterator[Operation]:
 
     async def keep_alive(client: Connection) -> Step:
         lease = await new_lease(client)
-        return await client.prepare("Lease/LeaseKeepAlive", lambda r: r.TTL == LONG_TTL, ID=lease)
+        return await client.prepare(KEEP_ALIVE, lambda r: r.TTL == LONG_TTL, ID=lease)
+
+    async def keep_alive_with_pauses(client: Connection) -> Step:
+        async def pause() -> None:
+            await asyncio.sleep(pauses.uniform(0, RENEWAL_PAUSE_SECONDS_MAX))
+
+        pauses = random.Random(client.number)
+        return in_turn(pause, await keep_alive(client))
 
     async def time_to_live(count: int, client: Connection) -> Step:
         lease = await new_lease(client)
@@ -53,9 +66,8 @@ def leases(data: Dataset) -> Iterator[Operation]:
 
     revoke = partial(grant_and, REVOKE)
     yield Operation("grant and revoke", (GRANT, REVOKE), revoke, ONE_AND_MANY, writes=True)
-    yield Operation(
-        "keep-alive", ("Lease/LeaseKeepAlive",), keep_alive, ONE_AND_MANY, json_goal=0.5
-    )
+    yield Operation("keep-alive", (KEEP_ALIVE,), keep_alive, ONE_AND_MANY, json_goal=0.5)
+    yield Operation("keep-alive with pauses", (KEEP_ALIVE,), keep_alive_with_pauses, (SERVICES,))
     yield Operation("TTL with one key", (TIME_TO_LIVE,), partial(time_to_live, 1), ONE_AND_MANY)
     yield Operation("TTL with many keys", (TIME_TO_LIVE,), partial(time_to_live, data.lease_keys))
     yield Operation(
