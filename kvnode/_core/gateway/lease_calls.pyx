@@ -10,6 +10,10 @@ A keep-alive's header carries the revision from before the request was sent. So 
 later, no client sees it renewed at a revision that lacks its keys. The keys of LeaseTimeToLive are
 read from this member's database, once it has applied the index in the reply.
 
+In a cluster, a batch costs as much CPU time as about 15 keep-alives in it. So keep-alives are
+*gathered*: a batch waits until it has as many as were open together with the previous one, or until
+`stop_gathering` is called. A client that sends one at a time, and is alone, never waits.
+
 A *listing* builds a response with all keys of a lease, or with all leases, in steps. A *share of a
 turn* is CLIENT_WORK units of CPU work (shared/work).
 
@@ -164,6 +168,8 @@ cdef class LeaseCalls(MethodHandler):
         uint64_t next_token
         readonly uint64_t open_count  # unanswered requests, without the blocked ones
         readonly uint64_t keep_alives  # received so far
+        uint64_t expected_keep_alives  # the next batch gathers this many
+        uint64_t keep_alive_token  # of their latest batch
         uint64_t open_max
         RespHeader head
         kv_buf scratch
@@ -269,9 +275,13 @@ cdef class LeaseCalls(MethodHandler):
 
     cdef int add_request(self, LeaseRequest request, int method) except -1:
         self.queued[method].push_back(request)
+        self.open_count += 1
         if method == KEEP_ALIVE:
             self.keep_alives += 1
-        self.open_count += 1
+            if self.keep_alive_token in self.sent:
+                self.expected_keep_alives += 1
+            if self.is_gathering() and self.queued[KEEP_ALIVE].size() > 1:
+                return 0  # the first one has had its turn, in which the caller started its timer
         return self.request_turn()
 
     cdef int request_turn(self) except -1:
@@ -303,6 +313,15 @@ cdef class LeaseCalls(MethodHandler):
         """Whether requests are queued or replies are waiting for this member's database."""
         return self.awake or bool(self.replied or self.jobs) or not self.queued[LEASES].empty()
 
+    cpdef bint is_gathering(self) noexcept:
+        """Returns whether keep-alives wait for others. The caller must limit that time."""
+        return 0 < self.queued[KEEP_ALIVE].size() < self.expected_keep_alives
+
+    def stop_gathering(self) -> None:
+        """Requests a turn that sends the keep-alives that have arrived."""
+        self.expected_keep_alives = 0
+        self.request_turn()
+
     def take_requests(self, RangeReader reader, uint64_t term, double deadline=INFINITY):
         """Returns the queued requests as [(KIND_LEASE_*, payload)] to send to consensus.
 
@@ -314,7 +333,7 @@ cdef class LeaseCalls(MethodHandler):
         self.head.raft_term = term
         out = []
         for method in range(len(KINDS)):
-            if self.queued[method].empty():
+            if self.queued[method].empty() or (method == KEEP_ALIVE and self.is_gathering()):
                 continue
             batch = LeaseBatch()
             batch.method = method
@@ -327,6 +346,10 @@ cdef class LeaseCalls(MethodHandler):
                     self.admit_keep_alives(batch, reader)
                 elif method == LEASES:
                     self.hold_back_lists(batch)
+            if method == KEEP_ALIVE:
+                # Those that were queued again have waited enough.
+                is_complete = self.queued[KEEP_ALIVE].empty()
+                self.expected_keep_alives = batch.requests.size() if is_complete else 0
             if batch.requests.empty():
                 # The checks above may have refused all requests, or queued them again.
                 continue
@@ -339,6 +362,8 @@ cdef class LeaseCalls(MethodHandler):
                     kv_put_u64(&self.scratch, request.lease)
             batch.payload = self.take_scratch()
             self.sent[self.next_token] = batch
+            if method == KEEP_ALIVE:
+                self.keep_alive_token = self.next_token
             self.next_token += 1
             out.append((KINDS[method], batch.payload))
         return out
@@ -439,6 +464,7 @@ cdef class LeaseCalls(MethodHandler):
 
     cdef int batch_without_sending(self) except -1:
         """Moves the queued requests into `sent`, where `give_up` finds them."""
+        self.expected_keep_alives = 0
         self.take_requests(reader=None, term=0)
         return 0
 

@@ -59,7 +59,10 @@ class Leases:
         )
 
     def turn(self) -> None:
-        """Also replies in place of consensus. Each lease has its id as its TTL."""
+        """Also replies in place of consensus, and ends a wait for more keep-alives.
+
+        Each lease has its id as its TTL.
+        """
         self.reader.refresh()
         for kind, payload in self.calls.take_requests(self.reader, 1):
             values = {
@@ -69,6 +72,8 @@ class Leases:
             }
             self.calls.check()
             self.calls.on_response(payload[:8] + bytes(8) + values[Kind(kind)])
+        if self.calls.is_gathering():
+            self.calls.stop_gathering()
         self.calls.serve_replies(self.reader)
         self.calls.check()
         self.reader.close()

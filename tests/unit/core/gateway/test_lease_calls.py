@@ -54,3 +54,59 @@ def test_random_events_keep_the_invariants() -> None:
     leases.check()
     assert calls.sent > 100
     assert leases.open_count == 0
+
+
+class Holders:
+    """Sends keep-alives, and replies in place of consensus."""
+
+    def __init__(self) -> None:
+        self.calls = LocalCalls()
+        self.leases = LeaseCalls(self.calls, lambda: None, cluster=1, member=2)
+        self.stream = self.calls.open(self.leases, KEEP_ALIVE)
+        self.sent: list[bytes] = []
+
+    def renew(self, count: int) -> int:
+        """Returns how many keep-alives the next turn sends."""
+        for _ in range(count):
+            self.calls.message(self.stream, REQUEST)
+        frames = self.leases.take_requests(None, 1) if self.leases.wants_turn else []
+        self.sent += [payload for _, payload in frames]
+        return sum(len(payload) // 8 - 1 for _, payload in frames)
+
+    def reply(self) -> None:
+        payload = self.sent.pop(0)
+        self.leases.on_response(payload[:8] + bytes(8) + payload[8:])
+
+
+def test_a_client_that_is_alone_never_waits() -> None:
+    holders = Holders()
+    for _ in range(3):
+        assert holders.renew(1) == 1
+        holders.reply()
+
+
+def test_keep_alives_that_were_open_together_share_the_next_frame() -> None:
+    holders = Holders()
+    assert holders.renew(2) == 2
+    assert holders.renew(3) == 0
+    holders.reply()
+    assert holders.renew(1) == 0
+    assert holders.renew(1) == 5
+
+
+def test_fewer_keep_alives_are_expected_after_a_wait_in_vain() -> None:
+    holders = Holders()
+    assert holders.renew(5) == 5
+    holders.reply()
+    assert holders.renew(1) == 0
+    holders.leases.stop_gathering()
+    assert holders.renew(0) == 1
+    holders.reply()
+    assert holders.renew(1) == 1
+
+
+def test_gathered_keep_alives_are_refused_with_all_others() -> None:
+    holders = Holders()
+    assert (holders.renew(1), holders.renew(1)) == (1, 0)
+    holders.leases.refuse_all(Code.STOPPED)
+    assert holders.leases.open_count == 0

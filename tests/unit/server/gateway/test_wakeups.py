@@ -7,6 +7,7 @@ arrives.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import closing
 
@@ -15,6 +16,7 @@ import pytest
 from kvnode.base.codes import Kind
 from kvnode.server.gateway.gateway import Gateway
 from kvnode.server.gateway.native.admin import TURN_REQUESTS
+from kvnode.server.gateway.requests.lease_service import GATHER_SECONDS
 from tests.support.clients.binding import PING, put
 from tests.support.in_memory.gateway import Applier, applier, gateway, store
 from tests.support.in_memory.native_client import NativeClient
@@ -75,3 +77,14 @@ def test_requests_for_python_get_a_second_turn_only_if_some_are_left(
         assert gateway.paths.leases.calls.open_count == TURN_REQUESTS
         assert not gateway.paths.leases.calls.awake, "they were not passed on in the same turn"
         assert (turns.due is not None) == (count > TURN_REQUESTS)
+
+
+@pytest.mark.usefixtures("applier")
+def test_a_keep_alive_is_sent_although_no_others_join_it(gateway: Gateway) -> None:
+    calls, loop = gateway.paths.leases.calls, gateway.turns.loop
+    for _ in range(2):
+        calls.submit(Kind.LEASE_KEEP_ALIVE, b"\x08\x07", lambda *_: None)
+        gateway.turn()
+    assert len(calls.requests_to_resend()) == 1
+    loop.run_until_complete(asyncio.sleep(2 * GATHER_SECONDS))  # timers fire in order
+    assert len(calls.requests_to_resend()) == 2
