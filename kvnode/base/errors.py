@@ -168,7 +168,7 @@ class AppliedError(PeerError):
 
 
 class PartialBatchError(KvnodeError):
-    """`put_batch` has split its input, and has stopped partway. `__cause__` is what stopped it.
+    """`put_batch` has stopped after it began to write. `__cause__` is what stopped it.
 
     `stored` has the positions of the pairs that were written, counted from 0, as a list of ranges.
     `unknown` has those that may have been written, or may still be. No other pair was written.

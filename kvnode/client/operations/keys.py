@@ -280,13 +280,13 @@ class KeyOperations(RequestSender):
         progress: called with "writing", the number of pairs done, and their total or None. After a
             success, the last call has the total twice.
 
-        Errors: PartialBatchError if split input stops partway, whatever the cause. It says which
-        pairs are stored and which are unknown, and so does a note on a KeyboardInterrupt. For one
-        request, UncertainError if it may have been executed, and AppliedError if it was, but its
-        response is lost. After any other error, nothing was changed: RequestError if the server
-        refuses, UnavailableError if no member responds in time, TypeError or ValueError for a bad
-        argument. A pair of a wrong type, or above the node's --max-request-bytes, stops the call,
-        and the error names its position.
+        Errors: PartialBatchError if split input stops partway, whatever the cause, or if `progress`
+        raises after a write. It says which pairs are stored and which are unknown. For split input,
+        so does a note on a KeyboardInterrupt. For one request, UncertainError if it may have been
+        executed, and AppliedError if it was, but its response is lost. After any other error,
+        nothing was changed: RequestError if the server refuses, UnavailableError if no member
+        responds in time, TypeError or ValueError for a bad argument. A pair of a wrong type, or
+        above the node's --max-request-bytes, stops the call, and the error names its position.
         """
         send = partial(self._call, timeout=timeout)
         return await write_pairs(pairs, one_revision, progress, send, lambda work: work())

@@ -76,11 +76,20 @@ async def write_pairs(
             if one_revision or len(first_parts) == 1:
                 raise
         else:
-            progress("writing", len(whole.positions), len(whole.positions))
+            _report_end(progress, whole.positions, result)
             return result
     if one_revision:
         raise RequestError(Code.REQUEST_TOO_LARGE, _NOT_ATOMIC)
     return await _SplitBatch(send, on_loop, progress, total).write(chain(first_parts, parts))
+
+
+def _report_end(progress: Progress, positions: range, result: BatchResult) -> None:
+    """Calls `progress` after a single request. Its failure must not hide what is stored."""
+    try:
+        progress("writing", len(positions), len(positions))
+    except Exception as error:
+        reason = reason_of(error) or type(error).__name__
+        raise _outcome(reason, [(positions, result)], unknown=[]) from error
 
 
 def _encode_parts(pairs: Iterable[Any]) -> Iterator[_Part]:
@@ -174,9 +183,10 @@ class _SplitBatch:
                     await self._finish_oldest()
             if not (self._executed or self._unknown):
                 raise
-            raise self._outcome(reason_of(error) or type(error).__name__) from error
+            reason = reason_of(error) or type(error).__name__
+            raise _outcome(reason, self._executed, self._unknown) from error
         except BaseException as interrupt:
-            interrupt.add_note(str(self._outcome("it was interrupted")))
+            interrupt.add_note(str(_outcome("it was interrupted", self._executed, self._unknown)))
             await self._on_loop(self._cancel)
             raise
         results = [result for _, result in self._executed]
@@ -232,15 +242,18 @@ class _SplitBatch:
     def _refused(self) -> list[Refusal]:
         return [refusal for _, result in self._executed for refusal in result.refused]
 
-    def _outcome(self, reason: str) -> PartialBatchError:
-        stored = []
-        for positions, result in self._executed:
-            start = positions.start
-            for end in [*(refusal.index for refusal in result.refused), positions.stop]:
-                stored.append(range(start, end))
-                start = end + 1
-        kind = UncertainBatchError if self._unknown else PartialBatchError
-        return kind(reason, _merged(stored), _merged(self._unknown))
+
+def _outcome(
+    reason: str, executed: list[tuple[range, BatchResult]], unknown: list[range]
+) -> PartialBatchError:
+    stored = []
+    for positions, result in executed:
+        start = positions.start
+        for end in [*(refusal.index for refusal in result.refused), positions.stop]:
+            stored.append(range(start, end))
+            start = end + 1
+    kind = UncertainBatchError if unknown else PartialBatchError
+    return kind(reason, _merged(stored), _merged(unknown))
 
 
 def _merged(ranges: list[range]) -> list[range]:

@@ -212,3 +212,14 @@ def test_progress_rises_to_the_total(size, kind):
     assert calls[0] == ("writing", 0, size if kind is list else None)
     assert calls[-1] == ("writing", size, size)
     assert [call[1] for call in calls] == sorted(call[1] for call in calls)
+
+
+@pytest.mark.parametrize("one_revision", [False, True])
+def test_progress_that_fails_after_a_single_request(one_revision):
+    def progress(stage, done, total):
+        if done:
+            raise ValueError("no terminal")
+
+    with pytest.raises(PartialBatchError, match="no terminal") as caught:
+        Server().put_batch(numbered(3), one_revision, progress)
+    assert (caught.value.stored, caught.value.unknown) == ([range(3)], [])
