@@ -74,6 +74,11 @@ class Allowance:
         """Allows for this many more bytes of the source."""
         self._input_bytes += size
 
+    @property
+    def bytes_max(self) -> int:
+        """How far the source that was read so far may expand."""
+        return _EXPANSION_BYTES + _EXPANSION_FACTOR * self._input_bytes
+
     def owe(self, size: int) -> None:
         """Counts bytes, and leaves the error to the next `charge`."""
         self._used["records"] += size
@@ -81,7 +86,7 @@ class Allowance:
     def charge(self, size: int, line: int = 0, account: str = "records") -> None:
         """Counts bytes that a file has only once, or only compressed. Errors: FormatError."""
         self._used[account] += size
-        limit = _EXPANSION_BYTES + _EXPANSION_FACTOR * self._input_bytes
+        limit = self.bytes_max
         if self._used[account] > limit:
             self._used[account] = limit  # the next file starts with only its own share
             raise FormatError(

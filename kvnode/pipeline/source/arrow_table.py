@@ -30,6 +30,7 @@ class Table:
 
     data: such as a data frame of pandas or Polars, a relation of DuckDB, a table of pyarrow, or the
         `fetch_record_batch()` of an ADBC cursor. It is read batch by batch, once for each plan.
+        Such a reader gives its rows only once, so its second use is a SourceError.
     key_template: builds each row's key from its columns, as in "{region}/{sku}".
     value_field: store only this column of each row.
     """
@@ -50,13 +51,13 @@ class Table:
 
 def read_table(table: Table, options: ReadOptions) -> SourceContents:
     """Errors: SourceError, PipelineError, and those of the table's own library."""
-    from kvnode.pipeline.formats.arrow.record_batches import read_stream
+    from kvnode.pipeline.formats.arrow import data_frames
 
     shape = combine(table._shape, options.shape)
     options = replace(options, shape=shape)
     template = KeyTemplate(shape.key_template or "", shape.value_field, bool(shape.exact))
     file = SourceFile(0, "<table>", is_table=True)
     allowance = Allowance(sys.maxsize)  # unlike a file, it is the program's own
-    batches = batches_of(read_stream(table._data, template), file, options, allowance)
+    batches = batches_of(data_frames.read(table._data, template), file, options, allowance)
     collected = collect([ParsedFile(file, batches=batches)], options, allowance)
     return finish(collected, options, allowance)

@@ -2,7 +2,9 @@
 
 json_columns     the JSON of each of Arrow's types
 columns_to_rows  joins the JSON of the columns
-record_batches   the rows of a stream of record batches, such as a data frame
+record_batches   the rows of a stream of record batches
+data_frames      the rows of a program's table, without what its library would export wrongly
+pandas_frames    converts a frame of pandas to Arrow
 parquet          the rows of a Parquet file
 """
 

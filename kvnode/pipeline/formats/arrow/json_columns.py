@@ -33,6 +33,8 @@ _OUT_OF_RANGE = b"\0a date or a time that is out of range\0"
 _REPEATED_KEY = b"\0a map with a repeated key\0"
 _NOT_JSON = b"\0text that is not JSON, although its type says so\0"
 _DECIMAL_PLACES = {"s": 0, "ms": 3, "us": 6, "ns": 9}
+_NO_TIMES = ("<", "2262-04-11 23:47:16.854775807", "1677-09-21 00:12:43.145224193")
+"""pyarrow's <value out of range>, and the ends of 64 bits, which are DuckDB's infinities."""
 _EXTENSION_NAME = b"ARROW:extension:name"
 
 _json = msgspec.json.Encoder()
@@ -53,6 +55,8 @@ def encoder_of(field: pa.Field) -> Encoder:
 
 def is_binary(kind: pa.DataType) -> bool:
     """Returns whether the values are bytes."""
+    if types.is_dictionary(kind):
+        return is_binary(kind.value_type)
     return _is_any(kind, "binary", "large_binary", "binary_view", "fixed_size_binary")
 
 
@@ -146,7 +150,7 @@ def _timestamps(array: pa.Array) -> bytes:
 
 
 def _time(text: str, zone: str = "") -> bytes:
-    if text.startswith("<"):  # <value out of range: ...>
+    if text.startswith(_NO_TIMES):
         return _OUT_OF_RANGE
     return f'"{_without_zeros(text).replace(" ", "T")}{zone}"'.encode()
 

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any
 
 import msgspec
 import pyarrow as pa
@@ -26,29 +24,19 @@ from kvnode.pipeline.formats.row_fields import (
 
 SLICE_ROWS = 1000
 """This many rows are converted at once. A data frame may be a single batch."""
-_UNNAMED_INDEX = re.compile(r"__index_level_\d+__")
-_NOT_IN_ARROW = re.compile(r"\b(Object|U?Int128|UHUGEINT|TIME WITH TIME ZONE)\b(?! [A-Z])")
-"""Polars exports the address of an Object. DuckDB wraps a UHUGEINT around, and drops a time's zone.
-"""
 
 _Column = Callable[[pa.RecordBatch, int], bytes]
 """Gets a batch and the number of rows before it, and returns a line of JSON for each row."""
 
 
-def read_stream(table: Any, template: KeyTemplate) -> Iterator[RowBlock | FormatError]:
-    """Reads an object with `__arrow_c_stream__`. Errors: FormatError, and those of the object."""
-    _check_own_types(table)
-    with pa.RecordBatchReader.from_stream(table) as reader:
-        yield from read_batches(reader.schema, reader, template, partition={})
+def is_used(column: str, template: KeyTemplate) -> bool:
+    """Returns whether a column becomes a part of the keys or the values."""
+    return template.value_field is None or column in template.needed_fields
 
 
-def _check_own_types(table: Any) -> None:
-    """Refuses the types that a library exports wrongly, where Arrow's schema can't show that."""
-    if not hasattr(type(table), "dtypes"):
-        return
-    for name, kind in zip(getattr(table, "columns", ()), table.dtypes, strict=False):
-        if found := _NOT_IN_ARROW.search(re.sub(r"'[^']*'", "", str(kind))):
-            raise _unfit_column(name, f"the type {found[0]}")
+def unfit_column(name: str, what: str) -> FormatError:
+    """Returns the error for a column that has `what`, such as "the type BIT"."""
+    return FormatError(0, f"the column {name} has {what}, which has no JSON; cast it, or drop it")
 
 
 def read_batches(
@@ -56,9 +44,13 @@ def read_batches(
     batches: Iterable[pa.RecordBatch],
     template: KeyTemplate,
     partition: Partition,
+    file_rows: int | None = None,
 ) -> Iterator[RowBlock | FormatError]:
-    """Errors: FormatError if the columns don't fit the template, or a type has no JSON."""
-    columns = _find_columns(schema, template, partition)
+    """`file_rows` is the number of rows, if they are those of a file that is the whole table.
+
+    Errors: FormatError if the columns don't fit the template, or a type has no JSON.
+    """
+    columns = _find_columns(schema, template, partition, file_rows)
     # Without --exact a value is plain bytes, so a binary field needs no base64.
     is_raw = not template.exact and any(
         field.name == template.value_field and json_columns.is_binary(field.type)
@@ -75,28 +67,20 @@ def read_batches(
 
 
 def _find_columns(
-    schema: pa.Schema, template: KeyTemplate, partition: Partition
+    schema: pa.Schema, template: KeyTemplate, partition: Partition, file_rows: int | None
 ) -> dict[str, _Column]:
     """Returns the columns that the keys and the values need, in the order of a row's fields."""
     for name, times in Counter(schema.names).items():
         if times > 1:
             raise FormatError(0, f"{times} columns have the name {name}; rename them")
-    # Filtering a frame of pandas turns its row numbers into a column. They are not its data.
-    fields = [
-        field
-        for field in schema
-        if not (_UNNAMED_INDEX.fullmatch(field.name) and pa.types.is_integer(field.type))
-        or field.name in template.needed_fields
-    ]
-    implied = _range_indexes(schema)
+    implied = _range_indexes(schema, template, file_rows)
     for name, value in lacking(partition, schema.names).items():
         implied[name] = partial(_constant, msgspec.json.encode(value))
-    names = [*(field.name for field in fields), *implied]
+    names = [*schema.names, *implied]
     for name in template.needed_fields:
         if name not in names:
             raise FormatError(0, f"the field {{{name}}} is missing; {describe_fields(names)}")
-    if template.value_field is not None:
-        fields = [field for field in fields if field.name in template.needed_fields]
+    fields = [field for field in schema if is_used(field.name, template)]
     return {field.name: _stored_column(field) for field in fields} | implied
 
 
@@ -104,30 +88,40 @@ def _stored_column(field: pa.Field) -> _Column:
     try:
         encode = json_columns.encoder_of(field)
     except json_columns.UnfitType as unfit:
-        raise _unfit_column(field.name, str(unfit)) from None
+        raise unfit_column(field.name, str(unfit)) from None
     name = field.name
     return lambda batch, done: encode(batch.column(name))
-
-
-def _unfit_column(name: str, what: str) -> FormatError:
-    return FormatError(0, f"the column {name} has {what}, which has no JSON; cast it, or drop it")
 
 
 def _constant(text: bytes, batch: pa.RecordBatch, done: int) -> bytes:
     return (text + b"\n") * len(batch)
 
 
-def _range_indexes(schema: pa.Schema) -> dict[str, _Column]:
-    """After `set_index("id")`, pandas may keep evenly spaced IDs only in the schema's metadata."""
+def _range_indexes(
+    schema: pa.Schema, template: KeyTemplate, file_rows: int | None
+) -> dict[str, _Column]:
+    """After `set_index("id")`, pandas may keep evenly spaced IDs only in the schema's metadata.
+
+    pyarrow keeps that metadata when it filters, sorts or splits the rows. It is then wrong.
+    """
 
     def column(numbers: range, batch: pa.RecordBatch, done: int) -> bytes:
         return as_lines(b"%d" % number for number in numbers[done : done + len(batch)])
 
-    return {
-        str(index["name"]): partial(column, range(index["start"], index["stop"], index["step"]))
-        for index in (schema.pandas_metadata or {}).get("index_columns", ())
-        if isinstance(index, dict) and index["name"] not in (None, *schema.names)
-    }
+    columns: dict[str, _Column] = {}
+    for index in (schema.pandas_metadata or {}).get("index_columns", ()):
+        if not isinstance(index, dict) or index["name"] in (None, *schema.names):
+            continue
+        name, numbers = str(index["name"]), range(index["start"], index["stop"], index["step"])
+        if len(numbers) == file_rows:
+            columns[name] = partial(column, numbers)
+        elif is_used(name, template):
+            raise FormatError(
+                0,
+                f"the index {name} is only a range in pandas' metadata, which may not fit these "
+                "rows; call reset_index() on the frame before you convert or write it",
+            )
+    return columns
 
 
 def _blocks(

@@ -34,7 +34,11 @@ _HCL = "HCL; convert it with `hcl2json FILE > FILE.json`"
 _BY_START = [
     (re.compile(start, re.DOTALL), reason)
     for start, reason in [
-        (PARQUET_START, "a Parquet table; end its name with .parquet, or give --format parquet"),
+        (
+            PARQUET_START,
+            "a Parquet table; it needs --key-template, a name that ends with .parquet, "
+            "and no other --format",
+        ),
         (rb"ARROW1\0", f"an Arrow (Feather) table; {_with_polars('read_ipc')}"),
         (rb"Obj\x01", f"an Avro table; {_with_polars('read_avro')}"),
         (rb"PK\x03\x04.*xl/(workbook|worksheets|_rels)", f"an Excel workbook; {_SAVE_SHEET}"),

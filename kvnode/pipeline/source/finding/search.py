@@ -227,7 +227,10 @@ class FileFinder:
             elif error:
                 self.refuse(path, error)
             elif not (
-                is_folder or self._takes_all or detection.is_read_in_folder(name, with_tables)
+                is_folder
+                or self._takes_all
+                or detection.is_read_in_folder(name, with_tables)
+                or (with_tables and "." not in name and detection.is_parquet("", _start_of(path)))
             ):
                 yield Found(path, relative, refusal=_explain_unread(path))
             elif not self._admit_visit(path, f"{real_path}/{name}", is_link):
@@ -316,12 +319,18 @@ def _explain_unread(path: str) -> str:
 
 
 def _explain_format(path: str) -> str:
-    """Returns a file's foreign format, or "". It follows no link, which may leave the source."""
+    """Returns a file's foreign format, or ""."""
+    start = _start_of(path)
+    return other_formats.explain(start, path) if start else ""
+
+
+def _start_of(path: str) -> bytes:
+    """Returns a file's first bytes, or none. It follows no link, which may leave the source."""
     with suppress(OSError):
         if stat.S_ISREG(os.lstat(path).st_mode):
             with open(path, "rb") as file:
-                return other_formats.explain(file.read(other_formats.START_BYTES), path)
-    return ""
+                return file.read(other_formats.START_BYTES)
+    return b""
 
 
 def _is_submodule(folder: str) -> bool:

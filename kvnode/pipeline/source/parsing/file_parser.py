@@ -67,7 +67,8 @@ class FileParser:
             from kvnode.pipeline.formats.arrow import parquet
 
             blocks = chain([content.start], content.rest)
-            rows = parquet.read(blocks, self._template, partition_of(found_name), allowance)
+            partition = partition_of(found_name)
+            rows = parquet.read(blocks, self._template, partition, allowance, bool(found_name))
             return Opened("parquet", Text(b""), rows, is_table=True)
         if reason := other_formats.explain(content.start, "" if format else name):
             raise FormatError(0, reason)

@@ -5,6 +5,7 @@ import json
 import math
 import subprocess
 import sys
+import tracemalloc
 import uuid
 from decimal import Decimal
 
@@ -127,6 +128,9 @@ def test_a_value_without_json_is_an_invalid_row(kind, value, reason):
         lambda: duckdb.sql("SELECT 1 k, [INTERVAL 1 DAY] v WHERE false"),
         lambda: duckdb.sql("SELECT 1 k, union_value(a := 1) v"),
         lambda: duckdb.sql("SELECT 1 k, 1::UHUGEINT v"),
+        lambda: duckdb.sql("SELECT 1 k, {'a': ['101'::BIT]} v"),
+        lambda: duckdb.sql("SELECT 1 k, ['1'::JSON] v"),
+        lambda: polars.select(k=1, v=polars.struct(polars.lit([1], polars.List(polars.Int128)))),
         lambda: duckdb.sql("SELECT 1 k, '01:00:00+02'::TIMETZ v"),
         lambda: polars.DataFrame({"k": [1], "v": polars.Series([object()], dtype=polars.Object)}),
         lambda: polars.DataFrame({"k": [1], "v": polars.Series([1], dtype=polars.Int128)}),
@@ -136,6 +140,7 @@ def test_a_value_without_json_is_an_invalid_row(kind, value, reason):
 def test_a_type_without_json_names_its_column(make):
     with pytest.raises(SourceError, match=r"the column v has the type .* no JSON"):
         contents_of(make())
+    assert contents_of(make(), value_field="k").problems == []
 
 
 def test_columns_must_fit_the_template():
@@ -152,6 +157,8 @@ def test_a_value_field():
     table = pa.table({"k": ["a/b"], "text": ['"'], "bytes": [b"raw"], "other": other})
     assert rows_of(table, value_field="text") == {"a/b": '"'}
     assert rows_of(table, value_field="bytes") == {"a/b": "raw"}
+    coded = pa.table({"k": [1], "v": pa.array([b"raw"]).dictionary_encode()})
+    assert rows_of(coded, value_field="v") == {"1": "raw"}
     assert rows_of(table, value_field="bytes", exact=True) == {"a~1b": '"cmF3"'}
 
 
@@ -169,7 +176,165 @@ def test_the_libraries_give_the_same_rows():
 def test_the_index_of_pandas():
     frame = pandas.DataFrame({"k": range(2 * SLICE_ROWS), "v": 0})
     assert rows_of(frame.set_index("k"))["1999"] == '{"v":0,"k":1999}'
-    assert rows_of(frame.iloc[[0, 1, 5]])["5"] == '{"k":5,"v":0}'
+    assert rows_of(frame.set_index("k", drop=False))["5"] == '{"k":5,"v":0}'
+    for some in frame.iloc[[0, 1, 5]], frame.iloc[5:]:
+        with pytest.raises(SourceError, match=r"index has no name.*drop=True.*rename_axis"):
+            rows_of(some)
+        assert rows_of(some, value_field="v")["5"] == "0"
+        assert rows_of(some.reset_index(drop=True))["5"] == '{"k":5,"v":0}'
+        assert rows_of(some.rename_axis("id"))["5"] == '{"k":5,"v":0,"id":5}'
+    assert rows_of(pa.table(frame.iloc[[0, 1, 5]]))["5"] == '{"k":5,"v":0,"__index_level_0__":5}'
+
+
+def file_rows(path, **options):
+    contents = read(Files(path, key_template="{k}", **options))
+    return {key.decode(): value.decode() for key, value in pairs(contents).items()}
+
+
+def test_no_ids_come_from_stale_metadata(tmp_path):
+    frame = pandas.DataFrame({"r": [*"abab"], "v": [*"wxyz"]}, pandas.RangeIndex(5, 9, name="k"))
+    table, refusal = pa.table(frame), r"index k .* reset_index"
+    for changed in table.slice(2), table.sort_by("r"), pa.concat_tables([table, table]):
+        with pytest.raises(SourceError, match=refusal):
+            rows_of(changed, "{v}")
+    assert rows_of(table.slice(3), "{v}", value_field="r") == {"z": "b"}
+    frame.to_parquet(tmp_path / "parts", partition_cols=["r"])
+    parquet.write_table(table.slice(2), tmp_path / "slice.parquet")
+    for name in "parts", "slice.parquet":
+        with pytest.raises(SourceError, match=refusal):
+            file_rows(tmp_path / name)
+    frame.to_parquet(tmp_path / "whole.parquet")
+    frame.reset_index().to_parquet(tmp_path / "reset", partition_cols=["r"])
+    for name in "whole.parquet", "reset":
+        assert file_rows(tmp_path / name, value_field="v") == dict(zip("5678", "wxyz", strict=True))
+
+
+NOON = datetime.datetime(2027, 1, 5, 12)
+
+
+def objects(values):
+    return pandas.DataFrame({"k": [1, 2], "v": pandas.Series(values, dtype=object)})
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        [NOON.date(), NOON],
+        [[NOON.date()], [NOON]],
+        [{"a": NOON}, {"a": NOON.replace(tzinfo=datetime.UTC)}],
+        [pandas.Timestamp(1), None],
+        [datetime.time(1, tzinfo=datetime.UTC), None],
+        ["a", b"b"],
+        ["a", 1],
+        [1.5, True],
+        [2**70, 1],
+        [1j, None],
+    ],
+)
+def test_objects_that_arrow_would_change(values):
+    frame = objects(values)
+    with pytest.raises(SourceError, match=r"the column v .*astype\(str\)"):
+        rows_of(frame)
+    assert rows_of(frame, value_field="k") == {"1": "1", "2": "2"}
+    assert len(rows_of(frame.assign(v=frame.v.astype(str)))) == 2
+
+
+@pytest.mark.parametrize(
+    ("values", "text"),
+    [
+        ([NOON, pandas.NaT], "2027-01-05T12:00:00"),
+        ([Decimal("1.5"), math.nan], "1.5"),
+        ([(1, 2), pandas.Series([3]).to_numpy()], "[1,2]"),
+        ([{"a": True}, {"b": 1}], '{"a":true,"b":null}'),
+    ],
+)
+def test_objects_that_arrow_keeps(values, text):
+    assert rows_of(objects(values), value_field="v")["1"] == text
+
+
+def test_the_types_of_duckdb():
+    query = """SELECT 1 k, {'Object': 1, 'BIT': 2} s, '{"a": 1.10}'::JSON j, [1]::INT[1] a"""
+    assert rows_of(duckdb.sql(query)) == {
+        "1": '{"k":1,"s":{"Object":1,"BIT":2},"j":{"a":1.10},"a":[1]}'
+    }
+    for sign in "", "-":
+        [problem] = contents_of(
+            duckdb.sql(f"SELECT 1 k, '{sign}infinity'::TIMESTAMP_NS v")
+        ).problems
+        assert "column v has a date or a time that is out of range" in problem.reason
+
+
+def test_a_reader_is_read_only_once():
+    table = pa.table({"k": [1]})
+    reader = table.to_reader()
+    source = Table(reader, key_template="{k}")
+    assert validate(source).keys == 1
+    for again in source, Table(reader, key_template="{k}"):
+        with pytest.raises(SourceError, match="already been read"):
+            validate(again)
+    assert rows_of(table) == rows_of(table) == rows_of(table.to_reader())
+
+
+def test_the_timestamps_of_spark(tmp_path):
+    path = tmp_path / "a.parquet"
+    ends = [datetime.datetime.max, datetime.datetime.min]
+    nanoseconds = pa.array([1, None], pa.timestamp("ns"))
+    table = pa.table({"k": [1, 2], "v": ends, "a.b": [ends, None], "n": nanoseconds})
+    parquet.write_table(table, path, use_deprecated_int96_timestamps=True, store_schema=False)
+    assert file_rows(path) == rows_of(table)
+
+    # No writer of pyarrow puts both into one column, so one value's nanoseconds are patched.
+    table = pa.table({"k": [1, 2], "v": [ends[0], NOON]})
+    plain = {"compression": "none", "write_statistics": False}
+    parquet.write_table(table, path, use_deprecated_int96_timestamps=True, **plain)
+    noon, later = ((12 * 3600 * 10**9 + more).to_bytes(8, "little") for more in (0, 1))
+    path.write_bytes(path.read_bytes().replace(noon, later))
+    with pytest.raises(SourceError, match="column v has both nanoseconds and"):
+        file_rows(path)
+    assert len(file_rows(path, value_field="k")) == 2
+
+
+def test_the_types_of_parquet_without_json(tmp_path):
+    path = tmp_path / "a.parquet"
+    for value in "INTERVAL 1 DAY", "[INTERVAL 1 DAY]":
+        duckdb.sql(f"COPY (SELECT 1 k, {value} v) TO '{path}'")
+        with pytest.raises(SourceError, match="the column v has the type INTERVAL"):
+            file_rows(path)
+        assert file_rows(path, value_field="k") == {"1": "1"}
+    polars.select(k=polars.lit(1, polars.Int128)).write_parquet(path)
+    with pytest.raises(SourceError, match=r"such as Int128.*cast"):
+        file_rows(path)
+
+
+def test_the_parts_of_hive_have_no_extension(tmp_path):
+    (tmp_path / "r=eu").mkdir()
+    parquet.write_table(pa.table({"k": [1]}), tmp_path / "r=eu/000000_0")
+    for format in None, "parquet":
+        assert file_rows(tmp_path, format=format) == {"1": '{"k":1,"r":"eu"}'}
+    parquet.write_table(pa.table({"k": [2]}), tmp_path / "r=eu/000000_0.bak")
+    with pytest.raises(SourceError, match=r"0\.bak: .*ends with \.parquet"):
+        file_rows(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda: pa.array(["x" * 60_000_000]),
+        lambda: pa.ListArray.from_arrays([0, 5_000_000], pa.nulls(5_000_000, pa.int8())),
+        lambda: pa.DictionaryArray.from_arrays([0] * SLICE_ROWS, ["x" * 500_000]),
+    ],
+)
+def test_parquet_is_refused_before_it_expands(tmp_path, make):
+    path, values = tmp_path / "a.parquet", make()
+    table = pa.table({"k": range(len(values)), "v": values})
+    parquet.write_table(table, path, compression="zstd", store_schema=False)
+    tracemalloc.start()
+    try:
+        with pytest.raises(SourceError, match="too large"):
+            file_rows(path)
+        assert tracemalloc.get_traced_memory()[1] < 100_000_000
+    finally:
+        tracemalloc.stop()
 
 
 @pytest.mark.parametrize("frame", [polars.DataFrame({"FIELD": [1]}), pa.table({"FIELD": [1]})])
