@@ -43,11 +43,11 @@ class Sorter[T]:
         self.added += len(items)
         self._run.add(items)
         if self._run.memory_bytes > PIPELINE_RUN_BYTES:
-            self._end_run()
+            self.end_run()
 
     def finish(self) -> Spool[T]:
         """Returns the items in order, one for each key."""
-        self._end_run()
+        self.end_run()
         self._run = UnsortedRun(self._encode)  # frees its memory
         items: Spool[T] = Spool(list[self._item_type])  # type: ignore[name-defined]
 
@@ -59,7 +59,9 @@ class Sorter[T]:
         merge([chain.from_iterable(self._blocks.pages(run)) for run in self._runs], writer)
         return items
 
-    def _end_run(self) -> None:
+    def end_run(self) -> None:
+        """Makes `choose` see the items of one key so far, before it sees any later one."""
+
         def write_block(block: bytes, count: int) -> None:
             self._blocks.extend([block])
             self._items_in_runs += count

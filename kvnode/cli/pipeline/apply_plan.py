@@ -32,7 +32,8 @@ def apply_plan(args: Args, plan: Plan, client: Client, display: Display) -> None
 
     safeguards = safeguard_options(args)
     if args.dry_run:
-        display.diff(plan, shown_changes(args, plan, client), args.max_deletes)
+        is_saved = getattr(args, "plan", None) is not None  # only `import` has that flag
+        display.diff(plan, shown_changes(args, plan, client), args.max_deletes, is_saved)
         plan.check(**safeguards)
         return
     if args.show_values or args.show_values_of:

@@ -9,14 +9,17 @@ Invariants:
      no effect. It can't end that block, because it never starts a line.
   2. A value loses its unchanged text first. Wherever a difference may be left out, the comment says
      "not shown".
+  3. The options are never cut, because a pattern to exclude hides changes.
 """
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Iterator
 from itertools import groupby
 from typing import Any
 
+from kvnode.cli.fault import Fault
 from kvnode.cli.pipeline.plan_text import (
     SIGNS,
     last_change_text,
@@ -38,6 +41,8 @@ from kvnode.pipeline import Plan
 from kvnode.pipeline.keys import printable
 
 _COMMENT_BYTES = 60_000  # GitHub refuses a comment of more than 65,536 characters
+_OPTIONS_BYTES_MAX = _COMMENT_BYTES // 2
+_OPTION_COLUMNS = 120  # a code block does not wrap its lines
 _WARNINGS_MAX = 10
 _OVERWRITTEN_MAX = 30
 _NAME_CHARACTERS_MAX = 600  # of a key or a warning
@@ -50,7 +55,11 @@ _VALUE_BYTES_MAX = 5_000  # for the old value, and again for the new one
 
 
 def comment_lines(plan: Plan, shown: ShownKeys, options: dict[str, Any]) -> Iterator[str]:
-    """Yields the comment's text, in pieces of whole lines without the last newline."""
+    """Yields the comment's text, in pieces of whole lines without the last newline.
+
+    Errors: Fault if the options don't fit.
+    """
+    lines = _wrapped_options(options)
     yield f"**{plan_text(plan)}**"
     truncator = _Truncator()
     skipped = (f"skipped {problem}" for problem in plan.skipped[:_WARNINGS_MAX])
@@ -60,7 +69,6 @@ def comment_lines(plan: Plan, shown: ShownKeys, options: dict[str, Any]) -> Iter
     remarks += [f"! Warning: {truncator.name(text)}" for text in warnings]
     if more := len(plan.warnings) + len(plan.skipped) - len(warnings):
         remarks.append(f"! ... and {more:,} more warnings")
-    lines = [truncator.name(line) for line in option_lines(options)]
     size = len("\n".join([*lines, *remarks]).encode())
     unlisted = plan.summary.total
     for entry in _entries(plan, shown, truncator):
@@ -77,6 +85,19 @@ def comment_lines(plan: Plan, shown: ShownKeys, options: dict[str, Any]) -> Iter
         yield f"\n**{unlisted:,} more not shown.** {advice}"
     elif truncator.has_cut:  # a note in a long line is easy to miss
         yield f"\n**Parts of these changes are not shown.** {advice}"
+
+
+def _wrapped_options(options: dict[str, Any]) -> list[str]:
+    whole = [*option_lines(options)]
+    if sum(len(line.encode()) for line in whole) > _OPTIONS_BYTES_MAX:
+        raise Fault(
+            f"the options are too long for a comment, which has {_OPTIONS_BYTES_MAX:,} bytes for "
+            "them; use fewer or shorter patterns, or leave out `-w markdown`"
+        )
+    wrapper = textwrap.TextWrapper(
+        _OPTION_COLUMNS, subsequent_indent="#   ", break_on_hyphens=False
+    )
+    return [part for line in whole for part in wrapper.wrap(line)]
 
 
 def _entries(plan: Plan, shown: ShownKeys, truncator: _Truncator) -> Iterator[str]:

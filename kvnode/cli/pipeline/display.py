@@ -81,7 +81,9 @@ class Display(ProgressBar):
             report("Note: `kvnode import --rejects FILE` lists all skipped records in that file")
         _report_leased(plan.leased)
 
-    def diff(self, plan: Plan, shown: ShownKeys, max_deletes: str | None) -> None:
+    def diff(
+        self, plan: Plan, shown: ShownKeys, max_deletes: str | None, is_saved: bool = False
+    ) -> None:
         """Prints all changes of a plan. `max_deletes` is the value of that flag."""
         options = options_in_force(plan, max_deletes)
         if self._as_json:
@@ -89,8 +91,10 @@ class Display(ProgressBar):
         elif self._as_markdown:
             write_line("\n".join(comment_lines(plan, shown, options)))
         else:
-            for line in option_lines(options):
-                write_line(line)
+            # Otherwise the command line has all of them.
+            if is_saved or options.keys() & {"environment", "options-of-layers"}:
+                for line in option_lines(options):
+                    write_line(line)
             for change, stamp in plan.stamped_changes():
                 self._write_signed(
                     SIGNS[change.action], printable(change.key) + last_change_text(stamp)

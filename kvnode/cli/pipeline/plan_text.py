@@ -21,7 +21,7 @@ def last_change_text(stamp: Stamp | None) -> str:
 
 
 def options_in_force(plan: Plan, max_deletes: str | None) -> dict[str, Any]:
-    """Returns the options of an environment's plan, with the limit of the flag."""
+    """Returns the options of an import's plan, with the limit of the flag."""
     if plan.options and max_deletes is not None:
         return plan.options | {"max-deletes-flag": max_deletes}
     return plan.options

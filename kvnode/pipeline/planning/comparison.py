@@ -13,6 +13,7 @@ Both sides are sorted by key, so they are compared page by page, and neither mus
 
 from __future__ import annotations
 
+import os
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -20,6 +21,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import cache, partial
 from itertools import chain, groupby
+from typing import Any
 
 from kvnode.base.limits import PIPELINE_GUARD_BYTES, PIPELINE_REQUESTS_MAX
 from kvnode.base.progress import Progress
@@ -72,6 +74,16 @@ class Target:
     def deletes_stale_keys(self) -> bool:
         """Whether an import without a prune may delete what its outline has no place for."""
         return not (self.skip_existing or self.has_skipped)
+
+    def in_force(self) -> dict[str, Any]:
+        """Returns the options that are set, named as in .kvnode.yml or as flags."""
+        options = {
+            "prefix": os.fsdecode(self.prefix),
+            "prune": self.prune,
+            "skip-existing": self.skip_existing,
+            "exclude": [*map(os.fsdecode, dict.fromkeys(self.exclusions.bare))],
+        }
+        return {name: value for name, value in options.items() if value}
 
 
 def existence_guards(changes: list[Change]) -> list[RangeGuard]:

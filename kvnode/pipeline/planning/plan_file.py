@@ -19,11 +19,13 @@ The file is not signed. Whoever can write it decides what is published.
 
 from __future__ import annotations
 
+import json
 import re
 import zlib
 from collections.abc import Iterable
 from gzip import BadGzipFile, GzipFile
 from itertools import chain
+from typing import Any
 
 import msgspec
 
@@ -57,6 +59,7 @@ class _PlanHead(msgspec.Struct, forbid_unknown_fields=True):
     spared: list[bytes] = []  # since version 3
     outline: Outline | None = None  # since version 4
     has_skipped: bool = False  # since version 4
+    options: str = "{}"  # since version 4; JSON in ASCII, because a path need not be Unicode
 
 
 class _Page(msgspec.Struct, forbid_unknown_fields=True):
@@ -79,7 +82,9 @@ class _PageOfFormat2(msgspec.Struct, forbid_unknown_fields=True):
     reviewed: list[_KeyOfFormat2] = []
 
 
-def write_plan(path: PathName, target: Target, review: ReviewedState) -> None:
+def write_plan(
+    path: PathName, target: Target, review: ReviewedState, options: dict[str, Any]
+) -> None:
     """Replaces the file atomically, with mode 0600. Errors: OSError."""
     head = _PlanHead(
         cluster_id=review.cluster_id,
@@ -92,6 +97,7 @@ def write_plan(path: PathName, target: Target, review: ReviewedState) -> None:
         spared=sorted(target.spared),
         outline=target.outline,
         has_skipped=target.has_skipped,
+        options=json.dumps(options),
     )
     lines = chain([head], map(_Page, review.keys.pages()))
     with private_file(path) as raw, GzipFile("", "wb", compresslevel=1, fileobj=raw) as file:
@@ -100,7 +106,7 @@ def write_plan(path: PathName, target: Target, review: ReviewedState) -> None:
             file.write(msgspec.json.encode(line) + b"\n")
 
 
-def read_plan(path: PathName) -> tuple[Target, ReviewedState]:
+def read_plan(path: PathName) -> tuple[Target, ReviewedState, dict[str, Any]]:
     """Returns what `write_plan` was given. Errors: PipelineError, OSError."""
     corrupted = PipelineError(
         f"{path} is not a plan, or it is corrupt; `kvnode diff --save FILE` makes one"
@@ -117,8 +123,9 @@ def read_plan(path: PathName) -> tuple[Target, ReviewedState]:
                     f"formats up to {VERSION}; use one version to plan and to publish"
                 )
             head = msgspec.json.decode(file.readline(), type=_PlanHead)
+            options = msgspec.convert(json.loads(head.options), dict[str, Any])
             keys = _read_keys(file) if version >= 3 else _read_keys_of_format_2(file)
-    except BadGzipFile, EOFError, zlib.error, msgspec.DecodeError, UnicodeError, OverflowError:
+    except BadGzipFile, EOFError, zlib.error, msgspec.DecodeError, ValueError, OverflowError:
         raise corrupted from None
     target = Target(
         head.prefix,
@@ -129,7 +136,7 @@ def read_plan(path: PathName) -> tuple[Target, ReviewedState]:
         head.has_skipped,
         frozenset(head.spared),
     )
-    return target, ReviewedState(head.cluster_id, head.store_id, head.revision, keys)
+    return target, ReviewedState(head.cluster_id, head.store_id, head.revision, keys), options
 
 
 def _outline_of_format_3(lists: list[bytes], keys: Iterable[ReviewedKey]) -> Outline:

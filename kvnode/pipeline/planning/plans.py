@@ -150,7 +150,7 @@ def plan(
         skip_existing=skip_existing, skip_invalid=skip_invalid, check_atomic=check_atomic
     )
     arguments = arguments_for(source, prefix, prune, override, schema)
-    prefix, prune, override, schema = arguments
+    prefix, prune, override, schema, only_layers_override = arguments
     if prune and not prefix:
         raise OptionError("--prune needs a --prefix, or it could delete any key of the store")
     if prune and skip_invalid:
@@ -165,6 +165,7 @@ def plan(
         progress,
         shape_of(exact, lists, json_depth),
         override=override,
+        only_layers_override=only_layers_override,
         prune=prune,
         skip_invalid=skip_invalid,
         checks_files=schema is not None,
@@ -182,9 +183,9 @@ def plan(
         check_atomic_source(contents.records, stored_count)
     has_skipped = bool(contents.problems)
     target = Target(prefix, exclusions, prune, skip_existing, contents.outline, has_skipped)
-    in_force = (
-        source.in_force(arguments, exclusions.bare) if isinstance(source, Environment) else {}
-    )
+    name = {"environment": source.name} if isinstance(source, Environment) else {}
+    of_source = {option: value for option, value in contents.options.items() if option != "exclude"}
+    in_force = name | target.in_force() | arguments.in_force() | of_source
     return Plan(client, contents, target, revision, progress, options=in_force)
 
 
@@ -231,9 +232,10 @@ def load_plan(client: Client, path: PathName, *, progress: Progress = no_progres
 
     Errors: PipelineError if the file is not a complete plan, OSError, and the client's errors.
     """
-    target, review = read_plan(path)
+    target, review, options = read_plan(path)
     contents = SourceContents(despite_compactions(lambda: review.records(StoreReader(client))))
-    return Plan(client, contents, target, revision=0, progress=progress, review=review)
+    options |= target.in_force()
+    return Plan(client, contents, target, 0, progress, review=review, options=options)
 
 
 def plan_rollback(
@@ -351,7 +353,7 @@ class Plan:
     """The difference between a source and its target. The `plan` functions create it.
 
     prefix: the target's prefix.
-    options: for an `Environment`, the options in force, named as in .kvnode.yml. Otherwise empty.
+    options: the options in force that are set, named as in .kvnode.yml. Only an import has any.
     revision: the revision that was compared.
     source_revision: the revision that was read, if the source is a store. Otherwise 0.
     summary: how many keys would be added, changed and deleted.
@@ -459,7 +461,7 @@ class Plan:
             raise OptionError("a revert or a comparison with the past can't be saved as a plan")
         self._contents.check_outside(path, "--save")
         self.check(atomic=atomic, max_deletes=max_deletes, allow_empty_source=allow_empty_source)
-        write_plan(path, self._target, review_of(self._comparison))
+        write_plan(path, self._target, review_of(self._comparison), self.options)
 
     def save_skipped(self, path: PathName) -> None:
         """Lists `skipped` in a JSONL file with mode 0600.

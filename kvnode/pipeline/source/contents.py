@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -52,6 +53,8 @@ class SourceContents:
     """The patterns to exclude that the source's own options set."""
     max_deletes: int | str | None = None
     """The limit on deletes that they set."""
+    options: dict[str, Any] = field(default_factory=dict)
+    """The options that its files were read with, named as in .kvnode.yml."""
     empty_parts: list[Problem] = field(default_factory=list)
     """The problems that --allow-empty excuses."""
     empty_values: dict[bytes, Problem] = field(default_factory=dict)

@@ -6,6 +6,7 @@ Invariants:
   1. Each path in the file stays below the file's directory and outside .git, also through links.
   2. The file never replaces an option of the caller. If both set one, they must agree. Only their
      patterns and their limits on deletes may differ, and then all of them apply.
+  3. No environment deletes the keys of another one in the file.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from typing import Any, NamedTuple
 from kvnode.base.errors import command_line_text
 from kvnode.client.messages import Data, as_folder
 from kvnode.pipeline.errors import OptionError, PipelineError, SourceError, one_line, place
-from kvnode.pipeline.keys import printable
+from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.source.finding.listing import Root
 from kvnode.pipeline.source.finding.search import FileFinder, unreadable
 from kvnode.pipeline.source.options import OPTIONS_FILE, STDIN, Files, PathName, combine
@@ -28,12 +29,25 @@ from kvnode.pipeline.source.schema import Schema
 
 
 class Arguments(NamedTuple):
-    """The arguments of `plan` that an environment can set too."""
+    """The arguments of `plan` that an environment can set too.
+
+    only_layers_override: see `ReadOptions`.
+    """
 
     prefix: bytes
     prune: bool
     override: bool
     schema: Schema | None
+    only_layers_override: bool = False
+
+    def in_force(self) -> dict[str, Any]:
+        """Returns those that are set and concern the source, named as in .kvnode.yml."""
+        schema = "(given as data)" if isinstance(self.schema, Mapping) else self.schema
+        options = {
+            "override": "between layers" if self.only_layers_override else self.override,
+            "schema": schema and str(schema),
+        }
+        return {name: value for name, value in options.items() if value}
 
 
 class Environment:
@@ -51,7 +65,8 @@ class Environment:
     prefix: the prefix, with a final slash.
     exclude: the patterns to exclude, including those in the .kvnode.yml of a layer.
 
-    Errors: OptionError if the file or the name is missing, SourceError if the file is not valid.
+    Errors: OptionError if the file or the name is missing, or if the prefix contains that of another
+    environment, and doesn't exclude it. SourceError if the file is not valid, or a layer is missing.
     """
 
     def __init__(self, name: str, directory: PathName = ".", **options: Any) -> None:
@@ -68,6 +83,7 @@ class Environment:
         with _as_problem_of(path):
             layers = [_confined(directory, layer) for layer in publication.layers]
             self._schema = publication.schema and _confined(directory, publication.schema)
+        _require_layers(layers)
         self._publication = publication
         self._layer_options = dict(_read_layer_options(directory, publication.layers))
         shapes = [each.shape for each in (own_options, *self._layer_options.values())]
@@ -79,6 +95,12 @@ class Environment:
         self.files = Files(*layers, **options)
         self.shape = combine(self.files.shape, *shapes)
         self.root = Root(directory, own_options, finder.links)
+        self._other_prefixes = {
+            other: as_folder(each.prefix)
+            for other, (each, _) in environments.items()
+            if other != name
+        }
+        self._refuse_inner_prefixes()
 
     def __repr__(self) -> str:
         return f"<Environment {self.name} for {printable(self.prefix)}>"
@@ -96,33 +118,52 @@ class Environment:
         self.check_prefix(prefix)
         if schema is not None and self._schema and not _is_same_file(schema, self._schema):
             raise self._contradiction("--schema", f"schema: {own.schema}")
+        prune = self._switch("prune", prune, own.prune, default=False)
+        if prune:
+            self._refuse_shared_prefix()
+        has_layers = len(own.layers) > 1
         return Arguments(
             self.prefix,
-            self._switch("prune", prune, own.prune, default=False),
-            self._switch("override", override, own.override, default=len(own.layers) > 1),
+            prune,
+            self._switch("override", override, own.override, default=has_layers),
             self._schema if schema is None else schema,
+            only_layers_override=has_layers and override is None and own.override is None,
         )
 
-    def in_force(self, arguments: Arguments, exclude: list[bytes]) -> dict[str, Any]:
-        """Returns those options of a plan that are set, named as in the file."""
-        schema = arguments.schema
-        ignore = [*self.root.options.shape.ignore, *self.files.shape.ignore]
+    def in_force(self) -> dict[str, Any]:
+        """Returns the options that are set, apart from `arguments`, named as in the file."""
         options = {
-            "environment": self.name,
-            "prefix": self.prefix.decode(),
             "layers": [*self._publication.layers],
-            "override": arguments.override,
-            "prune": arguments.prune,
             "max-deletes": self.max_deletes,
-            "schema": "(given as data)" if isinstance(schema, Mapping) else schema and str(schema),
             **self.root.options._replace(shape=self.shape).as_written(),
-            "exclude": [*map(os.fsdecode, dict.fromkeys(exclude))],
-            "ignore": ignore,
+            "ignore": [*self.root.options.shape.ignore, *self.files.shape.ignore],
             "options-of-layers": {
                 path: options.as_written() for path, options in self._layer_options.items()
             },
         }
         return {name: value for name, value in options.items() if value not in (None, [], {})}
+
+    def _refuse_inner_prefixes(self) -> None:
+        """Even without `prune`, a rollback would delete the keys of such an environment."""
+        for other, prefix in self._other_prefixes.items():
+            is_inside = prefix != self.prefix and prefix.startswith(self.prefix)
+            # Only a pattern for the whole folder matches a key that nobody would write.
+            if is_inside and prefix + b"\0/\0" not in Exclusions(self.prefix, self.exclude):
+                folder = printable(prefix.removeprefix(self.prefix))
+                raise OptionError(
+                    f"the environment {other} has its prefix inside that of {self.name}, whose "
+                    f"prune or rollback would delete its keys; change a prefix, or add "
+                    f"`exclude: ['optional:{folder}**']` to {self.name}"
+                )
+
+    def _refuse_shared_prefix(self) -> None:
+        for other, prefix in self._other_prefixes.items():
+            if prefix == self.prefix:
+                raise OptionError(
+                    f"the environment {other} has the same prefix as {self.name}, whose prune "
+                    "would delete its keys; change a prefix. If they are for different clusters, "
+                    f"give each a directory with its own {OPTIONS_FILE}"
+                )
 
     def _switch(self, name: str, given: bool | None, own: bool | None, default: bool) -> bool:
         if own is None:
@@ -166,6 +207,17 @@ def _read_file(directory: str, finder: FileFinder) -> OptionsFile:
     if not file.environments:
         raise OptionError(f"{place(path)} names no environments")
     return file
+
+
+def _require_layers(paths: list[str]) -> None:
+    """Without a layer's own .kvnode.yml, an export or a rollback would take its excluded keys."""
+    for path in paths:
+        with _as_problem_of(path):
+            if not (os.listdir(path) if os.path.isdir(path) else os.path.exists(path)):
+                raise PipelineError(
+                    "this layer is missing or empty; check it out or generate it, "
+                    "or correct `layers`"
+                )
 
 
 def _read_layer_options(directory: str, layers: tuple[str, ...]) -> Iterator[tuple[str, Options]]:

@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats.detection import SETTINGS
@@ -16,7 +17,8 @@ from kvnode.pipeline.selection import OPTIONAL, nothing_selected
 from kvnode.pipeline.source.contents import SourceContents
 from kvnode.pipeline.source.finding.listing import Listing, Root, list_files
 from kvnode.pipeline.source.finding.search import Found, unreadable
-from kvnode.pipeline.source.options import NO_OPTIONS, STDIN, Files, ReadOptions
+from kvnode.pipeline.source.options import NO_OPTIONS, OPTIONS_FILE, STDIN, Files, ReadOptions
+from kvnode.pipeline.source.options_file import Options
 from kvnode.pipeline.source.parsing.file_parser import EXTRACT_ROWS
 from kvnode.pipeline.source.parsing.parsed_files import parse_files
 from kvnode.pipeline.source.problems import FatalProblem, SourceFile
@@ -67,9 +69,21 @@ def read_files(files: Files, options: ReadOptions, root: Root | None = None) -> 
         paths=[os.path.realpath(path) for path in listing.paths if path != STDIN],
         piped=listing.is_piped,
         exclude=_patterns_to_exclude(listing, collected.files, options),
+        options=_options_in_force(listing),
         empty_parts=empty_parts,
         empty_values=_empty_values(contents, readable) if files.format == "files" else {},
     )
+
+
+def _options_in_force(listing: Listing) -> dict[str, Any]:
+    """Returns the options for all files, and what each folder's .kvnode.yml sets."""
+    of_folders = {
+        os.path.join(path, OPTIONS_FILE): written
+        for path, folder in listing.folders.items()
+        if (written := Options(folder.options, folder.file_options.by_pattern).as_written())
+    }
+    options = Options(listing.shape).as_written()
+    return options | {"options-of-layers": of_folders} if of_folders else options
 
 
 def _refused_files(listing: Listing) -> Iterator[Problem]:

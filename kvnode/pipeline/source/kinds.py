@@ -135,13 +135,15 @@ def validate(
     The parameters are those of `plan`. Errors: SourceError with all problems, PipelineError,
     OSError.
     """
-    prefix, prune, override, schema = arguments_for(source, prefix, None, override, schema)
+    arguments = arguments_for(source, prefix, None, override, schema)
+    prefix, prune, override, schema, only_layers_override = arguments
     options = ReadOptions(
         prefix,
         max_record_bytes,
         progress,
         shape_of(exact, lists, json_depth),
         override=override,
+        only_layers_override=only_layers_override,
         prune=prune,
         checks_files=True,
         schema=load_schema(schema),
@@ -183,7 +185,12 @@ def _read(source: Source, exclusions: Exclusions, options: ReadOptions) -> Sourc
         return contents
     if isinstance(source, Environment):
         contents = read_files(source.files, options, source.root)
-        return replace(contents, exclude=source.exclude, max_deletes=source.max_deletes)
+        return replace(
+            contents,
+            exclude=source.exclude,
+            max_deletes=source.max_deletes,
+            options=source.in_force(),
+        )
     if isinstance(source, Table):
         return read_table(source, options)
     if isinstance(source, Files):

@@ -126,6 +126,8 @@ def combine(first: Shape, *others: Shape) -> Shape:
 class ReadOptions:
     """The arguments of `plan` that concern any source.
 
+    only_layers_override: with `override`, a key that one file, or the tables of one layer, give
+        twice is still an error.
     prune: the keys that the source lacks will be deleted.
     checks_files: parse a file even if it is stored as one value.
     schema: the validator of a JSON Schema, or None.
@@ -138,6 +140,7 @@ class ReadOptions:
     progress: Progress = no_progress
     shape: Shape = NO_OPTIONS
     override: bool = False
+    only_layers_override: bool = False
     prune: bool = False
     skip_invalid: bool = False
     checks_files: bool = False

@@ -41,6 +41,11 @@ class SourceFile(NamedTuple):
     locate: Callable[[int], tuple[int, int]] | None = None
     shape: Shape | None = None
 
+    @property
+    def layer(self) -> str:
+        """The folder or the file that was named."""
+        return self.path.removesuffix(self.name)
+
     def problem(self, error: FormatError, keeps_text: bool = False) -> Problem:
         """Returns the problem of an invalid record. Its text may be secret."""
         text = error.text[:_EXCERPT_CHARACTERS].strip() if keeps_text else ""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import groupby
 
 from kvnode.client.recipes.key_codec import TOP, Codec
 from kvnode.pipeline.errors import Problem
@@ -90,9 +91,14 @@ def collect(
     duplicates = collisions.Duplicates(options.override, allowance)
     sorter = Sorter(Record, options.progress, duplicates.choose)
     parts = []
-    for parsed in parsed_files:
-        options.progress("reading", sorter.added, None)
-        parts.append(_read_part(parsed, sorter, options, allowance))
+    for number, (_, of_layer) in enumerate(groupby(parsed_files, lambda each: each.file.layer)):
+        for parsed in of_layer:
+            if options.only_layers_override:
+                duplicates.set_layer(parsed.file.number, number)
+            options.progress("reading", sorter.added, None)
+            parts.append(_read_part(parsed, sorter, options, allowance))
+        if options.only_layers_override:
+            sorter.end_run()  # or a later layer's row could replace a repeat before that is seen
     options.progress("reading", sorter.added, sorter.added)
     records = sorter.finish()
     problems = [problem for part in parts for problem in part.problems]

@@ -11,7 +11,7 @@ import pytest
 
 from kvnode import pipeline
 from kvnode.cli.main import load
-from kvnode.pipeline import Environment, Files, OptionError, SourceError
+from kvnode.pipeline import Environment, Files, OptionError, SourceError, sorter
 from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.source.kinds import read_source
 from kvnode.pipeline.source.options import ReadOptions
@@ -160,7 +160,7 @@ def test_the_forbidden_flags_include_the_dangerous_ones() -> None:
         ({"layers": ["base"] * 101}, "length <= 100"),
         ({"layers": [""]}, "$.layers[0]"),
         ({"layers": ["a\0b"]}, "$.layers[0]"),
-        ({"layers": ["base", "prd"]}, "config/prd: no such file"),
+        ({"layers": ["base", "prd"]}, "config/prd: this layer is missing"),
         ({"prefix": ""}, "$.prefix"),
         ({"prefix": None}, "prefix has no value"),
         ({"max-deletes": None}, "max-deletes has no value"),
@@ -279,3 +279,69 @@ def test_a_sheet_beside_json_needs_no_environment() -> None:
     pipeline.validate("config/base", schema=schema("string"))
     with pytest.raises(SourceError, match="flags/a does not match"):
         pipeline.validate("config/base", schema=schema("integer"))
+
+
+def test_a_layer_that_is_missing_may_have_had_exclusions() -> None:
+    define(layers=["base", "generated"])
+    with pytest.raises(SourceError, match="config/generated: this layer is missing or empty"):
+        Environment("p", "config")
+    os.mkdir("config/generated")
+    with pytest.raises(SourceError, match="config/generated: this layer is missing or empty"):
+        Environment("p", "config")
+    write_files("config/generated", {".kvnode.yml": "exclude: [manual]"})
+    assert Environment("p", "config").exclude == ["manual"]
+
+
+@pytest.mark.parametrize("run_bytes", [50_000, 1 << 30])
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"base/a.csv": "k,v\nx,1\nx,2\n"},
+        {"base/part-0.csv": "k,v\nx,1\n", "base/part-1.csv": "k,v\nx,2\n"},
+        {"base/a.csv": "k,v\nx," + "1" * 70_000 + "\nx,2\n"},
+        {"base/a.yml": "x: 1\nx: 2\n"},
+    ],
+)
+def test_layers_excuse_no_repeat_inside_one_layer(files: dict, run_bytes: int, monkeypatch) -> None:
+    monkeypatch.setattr(sorter, "PIPELINE_RUN_BYTES", run_bytes)
+    top = {"files": {"*.csv": {"key-template": "{k}"}}}
+    write_files("config", {"prod/a.csv": "k,v\nx,3\n", **files})
+    define(top)
+    assert "given twice" in refusal()
+    assert pipeline.validate(Environment("p", "config"), override=True).keys
+    define(top, override=True)
+    assert pipeline.validate(Environment("p", "config")).keys
+
+
+def test_a_row_overrides_that_of_an_earlier_layer() -> None:
+    write_files("config", {"base/a.csv": "k,v\nx,1\n", "prod/a.csv": "k,v\nx,2\n"})
+    define({"files": {"*.csv": {"key-template": "{k}"}}})
+    assert pipeline.validate(Environment("p", "config")).keys == 2
+
+
+def define_two(prefix: str, **options: object) -> None:
+    environments = {
+        "p": {"layers": ["base"], "prefix": "/p"} | options,
+        "q": {"layers": ["base"], "prefix": prefix},
+    }
+    Path("config/.kvnode.yml").write_text(json.dumps({"environments": environments}))
+
+
+def test_an_environment_must_exclude_one_inside_its_prefix() -> None:
+    for exclude in [], ["eu/web"]:
+        define_two("/p/eu", exclude=exclude)
+        assert "q has its prefix inside" in refusal()
+        assert "`exclude: ['optional:eu/**']`" in refusal()
+        assert pipeline.validate(Environment("q", "config")).keys == 1
+    for prefix, exclude in ("/p/eu", ["optional:eu/**"]), ("/p/eu/a", ["eu"]), ("/p2", []):
+        define_two(prefix, exclude=exclude, prune=True)
+        assert pipeline.validate(Environment("p", "config")).keys == 1
+
+
+def test_an_environment_does_not_prune_a_shared_prefix() -> None:
+    define_two("/p/", prune=True)
+    assert "q has the same prefix" in refusal()
+    define_two("/p/")
+    assert pipeline.validate(Environment("p", "config")).keys == 1
+    with pytest.raises(OptionError, match="q has the same prefix"):
+        Environment("p", "config").arguments("", prune=True, override=None, schema=None)

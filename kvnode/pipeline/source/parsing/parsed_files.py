@@ -167,7 +167,7 @@ def _parse(
     for entries, name, earlier, later in parsed.repeats:
         is_numbered = earlier.kind is LIST and options.shape.has_numbered_lists
         is_section = bool(earlier.value) and (earlier.kind is MAP or is_numbered)
-        if options.override and not is_section:
+        if options.override and not (is_section or options.only_layers_override):
             continue
         advice = _MERGE_SECTIONS if is_section else REMOVE_OR_OVERRIDE
         if earlier.kind is LIST and later.kind is LIST:

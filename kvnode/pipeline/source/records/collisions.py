@@ -35,12 +35,18 @@ class Duplicates:
     def __init__(self, override: bool, allowance: Allowance) -> None:
         self._override = override
         self._allowance = allowance
+        self._layers: dict[int, int] = {}  # by the numbers of files
         self._pairs: list[tuple[Record, Record]] = []
         self.overridden: set[tuple[int, int]] = set()
 
+    def set_layer(self, file: int, layer: int) -> None:
+        """Says that a file may override neither itself nor another file of this layer."""
+        self._layers[file] = layer
+
     def choose(self, earlier: Record, later: Record) -> Record:
         """With `override` the later file wins. Otherwise the later record is a problem."""
-        if not self._override:
+        layer = self._layers.get(earlier.file)
+        if not self._override or (layer is not None and layer == self._layers.get(later.file)):
             self._allowance.owe(PROBLEM_BYTES)
             self._pairs.append((_without_value(earlier), _without_value(later)))
             return earlier
