@@ -65,8 +65,9 @@ class Environment:
     prefix: the prefix, with a final slash.
     exclude: the patterns to exclude, including those in the .kvnode.yml of a layer.
 
-    Errors: OptionError if the file or the name is missing, or if the prefix contains that of another
-    environment, and doesn't exclude it. SourceError if the file is not valid, or a layer is missing.
+    Errors: OptionError if the file or the name is missing, or if the prefix contains that of
+    another environment, and doesn't exclude it. SourceError if the file is not valid, or a layer
+    is missing.
     """
 
     def __init__(self, name: str, directory: PathName = ".", **options: Any) -> None:

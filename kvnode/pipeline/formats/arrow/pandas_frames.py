@@ -65,7 +65,8 @@ def _to_array(name: str, column: Any) -> pa.Array | pa.ChunkedArray:
 
 def _has_same_values(column: Any, array: pa.Array | pa.ChunkedArray) -> bool:
     slices = (array.slice(start, SLICE_ROWS) for start in range(0, len(array), SLICE_ROWS))
-    return all(map(_is_same, column, (value for part in slices for value in part.to_pylist())))
+    values = (value for part in slices for value in part.to_pylist())
+    return all(map(_is_same, column, values, strict=True))
 
 
 def _is_same(given: Any, converted: Any) -> bool:
@@ -75,7 +76,7 @@ def _is_same(given: Any, converted: Any) -> bool:
     if isinstance(converted, dict):
         return all(_is_same(given.get(name), value) for name, value in converted.items())
     if isinstance(converted, list):
-        return all(map(_is_same, given, converted))
+        return all(map(_is_same, given, converted, strict=True))
     if isinstance(given, bool):  # True equals 1.0
         return given is converted
     return bool(given == converted)

@@ -65,7 +65,9 @@ def read(
             if names := _int96_columns(file, template):
                 in_microseconds = open_file(coerce_int96_timestamp_unit="us")
                 coarse_batches = in_microseconds.iter_batches(size, use_threads=False)
-                batches = map(partial(_with_exact_times, names), batches, coarse_batches)
+                batches = map(
+                    partial(_with_exact_times, names), batches, coarse_batches, strict=True
+                )
             file_rows = None if is_part else file.metadata.num_rows
             yield from read_batches(schema, batches, template, partition, file_rows)
         except pa.ArrowNotImplementedError:
