@@ -13,7 +13,6 @@ Both sides are sorted by key, so they are compared page by page, and neither mus
 
 from __future__ import annotations
 
-import os
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -78,10 +77,10 @@ class Target:
     def in_force(self) -> dict[str, Any]:
         """Returns the options that are set, named as in .kvnode.yml or as flags."""
         options = {
-            "prefix": os.fsdecode(self.prefix),
+            "prefix": self.prefix.decode(errors="backslashreplace"),
             "prune": self.prune,
             "skip-existing": self.skip_existing,
-            "exclude": [*map(os.fsdecode, dict.fromkeys(self.exclusions.bare))],
+            "exclude": [each.decode(errors="backslashreplace") for each in self.exclusions.bare],
         }
         return {name: value for name, value in options.items() if value}
 
