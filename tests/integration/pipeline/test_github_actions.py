@@ -168,6 +168,8 @@ def test_the_workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         options = Path("config/.kvnode.yml")
         original = options.read_text()
         options.write_text(original.replace("prefix: /production/", "prefix: /"))
+        assert "staging has its prefix inside" in run("pull_request", "Validate")
+        options.write_text(original.replace("prefix: /production/", "prefix: /secrets/"))
         assert "--prefix contradicts" in run("pull_request", "Plan")
 
         options.write_text(original.replace("exclude: ['optional:manual/**']", "max-deletes: 99"))
