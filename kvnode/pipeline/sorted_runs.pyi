@@ -1,6 +1,7 @@
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, final
 
+@final
 class BlockWriter:
     def __init__(
         self,
@@ -12,6 +13,7 @@ class BlockWriter:
     @property
     def taken(self) -> int: ...
 
+@final
 class UnsortedRun:
     def __init__(self, encode: Callable[[Any], bytes]) -> None: ...
     @property

@@ -125,6 +125,8 @@ def test_every_error_survives_pickling() -> None:
         errors.LockLostError(b"name"),
         errors.NewerFormatError("x", 2, 1),
         errors.CorruptionError("text", "path", 3),
+        errors.PartialBatchError("text", [range(2)], []),
+        errors.UncertainBatchError("text", [range(2)], [range(2, 4)]),
         ConnectionLost("text", 1, True),
     ]
     plain = [
