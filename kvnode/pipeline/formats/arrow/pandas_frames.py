@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import count
-from operator import eq
 from typing import Any
 
 import pyarrow as pa
@@ -34,13 +32,7 @@ def _index_columns(frame: Any, template: KeyTemplate) -> Iterator[tuple[str, Any
             if level.name in frame.columns and level.array.equals(frame[level.name].array):
                 continue
         elif level.dtype.kind in "iu" and name not in template.needed_fields:
-            if not is_used(name, template) or all(map(eq, level, count())):
-                continue
-            raise FormatError(
-                0,
-                "the index has no name, and its numbers may be IDs or left over from a filter; "
-                'drop them with reset_index(drop=True), or keep them with rename_axis("id")',
-            )
+            continue  # A filter leaves gaps in these numbers.
         yield name, level
 
 

@@ -178,10 +178,8 @@ def test_the_index_of_pandas():
     assert rows_of(frame.set_index("k"))["1999"] == '{"v":0,"k":1999}'
     assert rows_of(frame.set_index("k", drop=False))["5"] == '{"k":5,"v":0}'
     for some in frame.iloc[[0, 1, 5]], frame.iloc[5:]:
-        with pytest.raises(SourceError, match=r"index has no name.*drop=True.*rename_axis"):
-            rows_of(some)
         assert rows_of(some, value_field="v")["5"] == "0"
-        assert rows_of(some.reset_index(drop=True))["5"] == '{"k":5,"v":0}'
+        assert rows_of(some)["5"] == '{"k":5,"v":0}'
         assert rows_of(some.rename_axis("id"))["5"] == '{"k":5,"v":0,"id":5}'
     assert rows_of(pa.table(frame.iloc[[0, 1, 5]]))["5"] == '{"k":5,"v":0,"__index_level_0__":5}'
 
