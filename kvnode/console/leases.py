@@ -38,6 +38,7 @@ from kvnode.pipeline.store_reader import StoreReader
 _KEYS_PER_LEASE = 5
 _VALUE_BYTES = 100
 _CONCURRENT_READS = 8
+READ_ATTEMPTS = 3
 
 
 class _Lease(NamedTuple):
@@ -83,6 +84,18 @@ class LeaseRoutes:
 
     def locks(self) -> Json:
         """Returns the locks at `revision`. The first of a lock's `queue` holds it. Others wait."""
+        for _ in range(READ_ATTEMPTS):
+            try:
+                return self._read_locks()
+            except RequestError as error:
+                if error.code != Code.COMPACTED:
+                    raise
+        raise CallerError(
+            "The history was compacted each time that the locks were read. The page keeps trying."
+        )
+
+    def _read_locks(self) -> Json:
+        """Errors: the client's, such as COMPACTED if a compaction overtakes the reading."""
         spans = self._access.spans(b"")
         reader = _LeaseReader(self._client, self._access)
         began = self._revision(spans)

@@ -6,13 +6,17 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from threading import Event
+from unittest.mock import Mock
 from urllib.parse import urlsplit
 
 import pytest
 from playwright.sync_api import Page, expect
 
 from kvnode import Client, put
+from kvnode.base.errors import CallerError
 from kvnode.base.limits import CONSOLE_LEASES_MAX, CONSOLE_PAGE_ENTRIES
+from kvnode.console.access import Access
+from kvnode.console.leases import READ_ATTEMPTS, LeaseRoutes
 from tests.integration.console.browsing import MARKS, click, screenshot, tile, visit
 from tests.support.faults.tcp_proxy import TcpProxy
 from tests.support.servers.console import Console
@@ -117,3 +121,30 @@ def test_an_id_has_its_leading_zeros(page: Page, console: Console, store: Client
         click(page, as_etcdctl, "link")
         expect(page.get_by_role("heading", level=1)).to_have_text(f"Lease {as_etcdctl}")
         expect(page.get_by_role("link", name="job/abc")).to_be_visible()
+
+
+@pytest.mark.parametrize("before", ["past_events", "range"])
+@pytest.mark.parametrize("compactions", [READ_ATTEMPTS - 1, READ_ATTEMPTS])
+def test_a_compaction_while_locks_are_read(store: Client, before: str, compactions: int) -> None:
+    """The compaction comes just before the replay, or before the read of the lock's queue."""
+    left = iter(range(compactions))
+
+    def compact_first(*arguments, **options):
+        reads_the_past = options.keys() & {"start_revision", "sort_target"}
+        if reads_the_past and next(left, None) is not None:
+            store.compact(store.put("other").revision, physical=True)
+        return getattr(store, before)(*arguments, **options)
+
+    def list_leases():
+        store.put("other")  # so there is something to replay
+        return store.leases()
+
+    holder = queue_up(store)
+    client = Mock(wraps=store, leases=list_leases, **{before: compact_first})
+    routes = LeaseRoutes(client, Access(store, ""))
+    if compactions == READ_ATTEMPTS:
+        with pytest.raises(CallerError, match="compacted each time"):
+            routes.locks()
+    (lock,) = routes.locks()["locks"]
+    assert [int(entry["lease"], 16) for entry in lock["queue"]] == [holder]
+    assert next(left, None) is None
