@@ -212,6 +212,7 @@ def with_value(response: RangeResult) -> Json | None:
         **_describe(stored),
         "value": stored.value,
         "metadata": stored.metadata,
+        "exact_message": stored.stamp.message if stored.stamp else None,  # without escapes
         "type": _type_of(stored),
         "lease": lease_name(stored.lease) if stored.lease else None,
     }

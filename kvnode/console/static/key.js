@@ -216,8 +216,8 @@ export function Review({
   const [title, action] = reviewTexts({ isSame, exists, conflict, deletes });
   const stamp = stored?.stamp && html`<${Stamp} stamp=${stored.stamp} />${stored.stamp.message}`;
   // Another client may have stored the same value. Its message tells that, if there is a stamp.
-  const mayBeMine = !stored?.stamp || draft.inDoubt.includes(stored.stamp.message);
-  const lacksMessage = conflict && draft.message && draft.message !== stored?.stamp?.message;
+  const mayBeMine = !stored?.stamp || draft.inDoubt.includes(stored.exact_message);
+  const lacksMessage = conflict && draft.message && draft.message !== stored?.exact_message;
   // After a conflict it is a new dialog. So a second Enter can't overwrite anything.
   return html`
     <${WriteDialog} key=${conflict && (stored?.modified ?? 0)} wide write=${save}

@@ -9,7 +9,15 @@ from playwright.sync_api import Page, Route, expect
 
 from kvnode import Client
 from kvnode.base.limits import KIB, REQUEST_BYTES_DEFAULT
-from tests.integration.console.browsing import MARKS, click, screenshot, type_value, value, visit
+from tests.integration.console.browsing import (
+    HOSTILE,
+    MARKS,
+    click,
+    screenshot,
+    type_value,
+    value,
+    visit,
+)
 from tests.support.servers.console import Console
 
 pytestmark = MARKS
@@ -54,6 +62,23 @@ def test_a_save_after_a_lost_response(
     expect(value(page)).to_have_text("new")
     expect(page.get_by_text(UNKNOWN)).to_have_count(0)
     assert store.get("k").mod_revision == first + 1
+
+
+@pytest.mark.parametrize("url", ["grpc"], indirect=True)
+@pytest.mark.parametrize(
+    "message", ["OPS-1\tpasted", "Pourquoi\u00a0?", "\U0001f469\u200d\U0001f4bb", HOSTILE]
+)
+def test_any_message_is_recognized_after_a_lost_response(
+    page: Page, console: Console, store: Client, message: str
+) -> None:
+    dialog = page.get_by_role("dialog")
+    store.put("k", "old")
+    review(page, console, "new", message)
+    lose(page, "save")
+    click(dialog, "Save")
+    expect(dialog).to_contain_text(UNKNOWN)
+    click(dialog, "Save")
+    expect(dialog.get_by_role("heading")).to_have_text("The first save went through")
 
 
 @pytest.mark.parametrize("url", ["grpc"], indirect=True)
