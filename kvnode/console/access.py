@@ -91,8 +91,9 @@ class Access:
 
         For example, a grant of the prefix /team/a gives /team/ in the folder /, and /team/a/ in it.
         """
+        readable = self.spans(folder)
         subfolders = set()
-        for span in self.spans(folder):
+        for span in readable + self._writable_parts(readable):
             is_prefix = span != EVERYTHING and span == prefix_range(span.start)
             granted = as_folder(span.start) if is_prefix else span.start
             name, slash, _ = granted.removeprefix(folder).partition(b"/")
@@ -109,8 +110,7 @@ class Access:
     def writable(self, span: KeySpan) -> Literal["all", "some", "none"]:
         """Returns which of a span's keys the console can change. For that it must read them too."""
         self._ensure_known()
-        readable = within(self._readable, span)
-        parts = [part for outer in readable for part in within(self._writable, outer)]
+        parts = self._writable_parts(within(self._readable, span))
         if parts == [span]:
             return "all"
         return "some" if parts else "none"
@@ -120,6 +120,9 @@ class Access:
         return [
             name_of(span.start) for span in self._readable[:_EXAMPLES_MAX] if span != EVERYTHING
         ]
+
+    def _writable_parts(self, spans: list[KeySpan]) -> list[KeySpan]:
+        return [part for outer in spans for part in within(self._writable, outer)]
 
     def _ensure_known(self) -> None:
         if not (self._is_known or self._lacks_quorum):

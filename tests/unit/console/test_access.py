@@ -35,3 +35,19 @@ def test_granted_subfolders(grants: list[KeySpan], folder: bytes, listed: list[b
     access = Access(Mock(), "")
     access._look_up_readable = lambda timeout: grants
     assert access.granted_subfolders(folder) == listed
+
+
+@pytest.mark.parametrize("readable", [EVERYTHING, KeySpan(*prefix_range(b"/team/"))])
+def test_a_writable_folder_within_a_readable_one(readable: KeySpan) -> None:
+    """Only its own History offers an undo, because the user may not write all of its parent."""
+    access = Access(Mock(), "ann")
+    access._look_up_readable = lambda timeout: [readable]
+    access._look_up_writable = lambda: [KeySpan(*prefix_range(b"/team/a/"))]
+    assert access.granted_subfolders(b"/team/") == [b"/team/a/"]
+
+
+def test_a_folder_that_is_only_writable_is_not_listed() -> None:
+    access = Access(Mock(), "ann")
+    access._look_up_readable = lambda timeout: [KeySpan(*prefix_range(b"/team/"))]
+    access._look_up_writable = lambda: [KeySpan(*prefix_range(b"/drop/"))]
+    assert access.granted_subfolders(b"/") == [b"/team/"]
