@@ -6,10 +6,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from functools import cache, partial
 from hashlib import sha256
-from heapq import nsmallest
 from tempfile import TemporaryFile
 from typing import BinaryIO, Literal
 
@@ -22,9 +20,15 @@ from kvnode.base.limits import CONSOLE_PAGE_ENTRIES, TXN_OPS_DEFAULT
 from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.key_names import Key, name_of
 from kvnode.client.client import Client
-from kvnode.client.messages import prefix_range
+from kvnode.client.messages import as_folder, prefix_range
 from kvnode.client.reads.readable_keys import EVERYTHING, KeySpan
 from kvnode.console.access import Access, Json, maybe_unchanged
+from kvnode.console.changed_keys import (
+    compare,
+    describe_changes,
+    describe_summary,
+    keys_of_revision,
+)
 from kvnode.console.keys import describe_stamp
 from kvnode.console.leases import unless_denied
 from kvnode.pipeline.errors import CompactedReadError, TooLargeError
@@ -76,18 +80,22 @@ class HistoryRoutes:
                 {
                     "revision": revision.revision,
                     "stamp": describe_stamp(revision.stamp),
-                    **_summary(revision),
+                    **describe_summary(revision),
                 }
                 for revision in history.revisions[:limit]
             ],
         }
 
-    def diff(self, path: Key, old: int, new: int, progress: Progress) -> Json:
-        """Returns the keys of a folder that differ between two revisions."""
-        difference = pipeline.compare_revisions(
-            self._client, prefix=path, old=old, new=new, warn=False, progress=progress
-        )
-        return _summary(difference)
+    def revision_keys(self, path: Key, revision: int, limit: int) -> Json:
+        """Returns `limit` of the keys of a folder that one revision has changed."""
+        return {"keys": keys_of_revision(self._client, as_folder(path), revision, limit)}
+
+    def diff(
+        self, path: Key, old: int, new: int, progress: Progress, limit: int = CONSOLE_PAGE_ENTRIES
+    ) -> Json:
+        """Counts the keys of a folder that differ between two revisions, and lists `limit`."""
+        comparison = compare(self._client, as_folder(path), old, new, progress)
+        return describe_changes(comparison.summary, comparison.changes, limit)
 
     def rollback_preview(
         self, path: Key, to: int, progress: Progress, limit: int = CONSOLE_PAGE_ENTRIES
@@ -227,14 +235,12 @@ class HistoryRoutes:
             plan.check(**_ANY_DELETIONS)
         except TooLargeError:
             too_large = True
-        keys = ((change.action, change.key) for change in plan.changes())
-        deleted_first = nsmallest(limit, keys, key=lambda item: item[0] != "deleted")
         return {
             "revision": plan.revision,
             "digest": _digest(plan),
             "warnings": plan.warnings,
             "too_large": too_large,
-            **_summary(replace(plan.summary, first_keys=deleted_first)),
+            **describe_changes(plan.summary, plan.changes(), limit),
         }
 
 
@@ -284,13 +290,4 @@ def _size(size: Size) -> Json:
         "live_bytes": size.live_bytes,
         "history_bytes": size.history_bytes,
         "writes": size.writes,
-    }
-
-
-def _summary(summary: pipeline.Summary) -> Json:
-    return {
-        "added": summary.added,
-        "changed": summary.changed,
-        "deleted": summary.deleted,
-        "keys": [{"action": action, "path": name_of(key)} for action, key in summary.first_keys],
     }

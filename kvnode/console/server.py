@@ -128,6 +128,7 @@ class Console:
         quorum_reads: list[_Method] = [
             keys.types,
             history.revisions,
+            history.revision_keys,
             history.diff,
             history.rollback_preview,
             history.revert_preview,

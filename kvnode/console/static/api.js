@@ -90,10 +90,12 @@ function pause(ms) {
 // the request for as long as the component exists, and otherwise until an outage has passed.
 // During an outage, only keys stay on the page. They are the responses that can be `stale`.
 // While a changed request loads, `previous` is the data of the one before.
-export function useData(name, query = {}, { live = true, backOff = true } = {}) {
+// With `skip`, it sends nothing.
+export function useData(name, query = {}, { live = true, backOff = true, skip = false } = {}) {
   const id = JSON.stringify([name, query]);
   const [state, setState] = useState({});
   useEffect(() => {
+    if (skip) return undefined;
     const stop = new AbortController();
     (async () => {
       let data;
@@ -123,6 +125,6 @@ export function useData(name, query = {}, { live = true, backOff = true } = {}) 
       } while (repeats && !stop.signal.aborted);
     })();
     return () => stop.abort();
-  }, [id]);
+  }, [id, skip]);
   return state.id === id ? state : { previous: state.data };
 }

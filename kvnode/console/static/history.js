@@ -11,9 +11,10 @@ import { WriteDialog, useDraft } from "./writes.js";
 
 const ACTIONS = { added: "success", changed: "warning", deleted: "danger" };
 const PAGE = 100;
-const MORE_FACTOR = 10;     // each longer preview compares the whole folder again
+const MORE_FACTOR = 10;     // each longer list compares the whole folder again
 const OPEN_DIFFS = 3;
-const TYPES_PER_REQUEST = 50;     // their keys must fit into a URL
+const TYPES_PER_REQUEST = 50;
+const QUERY_BYTES_MAX = 16_000;     // the server refuses a URL that is much longer
 const CURRENT_REVISION = 0;
 const total = (summary) => summary.added + summary.changed + summary.deleted;
 // As in git, a message's first line is its subject.
@@ -70,9 +71,9 @@ export function History({ kind, path = "", from, to }) {
         return html`<${Empty} icon="Undo2" title="The previous values have been compacted">
           So this change can't be shown or reverted.<//>`;
       }
-      return known && !isKey
-        ? html`<${Changes} folder=${path} summary=${known} ...${{ older, newer }} />`
-        : html`<${isKey ? KeyDiff : FolderDiff} ...${{ path, older, newer }} />`;
+      if (isKey) return html`<${KeyDiff} ...${{ path, older, newer }} />`;
+      return html`<${known ? RevisionDiff : FolderDiff} key=${`${older} ${newer}`}
+                    ...${{ path, older, newer, known }} />`;
     }
     return html`
       <div class="history">
@@ -160,26 +161,56 @@ function KeyDiff({ path, older, newer, deleted, titles }) {
              titles=${titles ?? [`Revision ${older}`, `Revision ${newer}`]} />`}<//>`;
 }
 
+// Returns how many keys to list, and a function that raises that.
+function useLimit() {
+  const [limit, setLimit] = useState(PAGE);
+  return [limit, () => setLimit(limit * MORE_FACTOR)];
+}
+
+// Keeps a shorter list on the page while a longer one loads.
+const orPrevious = (request) => (
+  request.error ? request : { data: request.data ?? request.previous });
+
+// `known` is the revision's entry in the list, which has its first keys.
+function RevisionDiff({ path, older, newer, known }) {
+  const [limit, onMore] = useLimit();
+  const query = { path, revision: newer, limit };
+  const longer = useData("revision_keys", query, { live: false, skip: limit === PAGE });
+  const { data, error } = orPrevious(longer);
+  return html`
+    <${Changes} folder=${path} summary=${{ ...known, ...data }} ...${{ older, newer, onMore }} />
+    ${error && html`<${Alert} kind="danger">${error.message}<//>`}`;
+}
+
 function FolderDiff({ path, older, newer }) {
-  const diff = useData("diff", { path, old: older, new: newer }, { live: false });
-  return html`<${Loaded} from=${diff}>${(summary) => html`
-    <${Changes} folder=${path} ...${{ summary, older, newer }} />
+  const [limit, onMore] = useLimit();
+  const diff = useData("diff", { path, old: older, new: newer, limit }, { live: false });
+  return html`<${Loaded} from=${orPrevious(diff)}>${(summary) => html`
+    <${Changes} folder=${path} ...${{ summary, older, newer, onMore }} />
     <p class="form-text">A comparison of revisions leaves out keys with a lease.</p>`}<//>`;
 }
 
-// With `onMore`, it has a button for the keys that the summary does not list.
+// The keys of a request for types must fit into its URL.
+function typesPerRequest(keys) {
+  const longest = keys.reduce((most, { path }) => (
+    Math.max(most, String(new URLSearchParams({ path })).length)), 0);
+  return Math.min(Math.ceil(QUERY_BYTES_MAX / longest), TYPES_PER_REQUEST);
+}
+
+// `onMore` asks for the keys that the summary does not list.
 function Changes({ summary, onMore, ...rest }) {
   const unlisted = total(summary) - summary.keys.length;
   if (!total(summary)) return html`<${Empty} icon="Folder" title="No difference" />`;
-  const starts = [...summary.keys.keys()].filter((at) => at % TYPES_PER_REQUEST === 0);
+  const groupSize = typesPerRequest(summary.keys);
+  const starts = [...summary.keys.keys()].filter((at) => at % groupSize === 0);
   return html`
     <div class="toolbar"><${Counts} summary=${summary} /></div>
     ${starts.map((start) => html`
-      <${ChangeGroup} changes=${summary.keys.slice(start, start + TYPES_PER_REQUEST)}
+      <${ChangeGroup} changes=${summary.keys.slice(start, start + groupSize)}
                       start=${start} ...${rest} />`)}
     ${unlisted > 0 && html`
       <p class="form-text">And ${number(unlisted)} more.${" "}
-        ${onMore && html`<${Button} onClick=${onMore}>Show more<//>`}</p>`}`;
+        <${Button} onClick=${onMore}>Show more<//></p>`}`;
 }
 
 // A change of a type shows even while the key's diff is closed.
@@ -235,7 +266,7 @@ const Revert = ({ revision, folder, ...rest }) => html`
 function Undo({ request, query, restored, action, title, path, draft, onDone, onClose }) {
   // `refusal` is why the last attempt wrote nothing.
   const [{ attempt, refusal }, setState] = useState({ attempt: 0 });
-  const [limit, setLimit] = useState(PAGE);
+  const [limit, onMore] = useLimit();
   const fields = { ...query, path };
   const preview = useData(`${request}_preview`, { ...fields, limit, attempt }, { live: false });
   const maySplit = Boolean(preview.data?.too_large || refusal?.too_large);
@@ -266,7 +297,6 @@ function Undo({ request, query, restored, action, title, path, draft, onDone, on
           Until the last one, other clients see only some of the changes.<//>`}
         ${summary.warnings.map((warning) => html`<${Alert}>${warning}<//>`)}
         <${Changes} folder=${path} summary=${summary} older=${summary.revision} newer=${restored}
-                    titles=${["Now", `After the ${request}`]}
-                    onMore=${() => setLimit(limit * MORE_FACTOR)} />`)}<//>
+                    titles=${["Now", `After the ${request}`]} onMore=${onMore} />`)}<//>
     <//>`;
 }

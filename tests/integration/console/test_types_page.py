@@ -6,7 +6,15 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from kvnode import Client, pipeline
-from tests.integration.console.browsing import MARKS, click, screenshot, tile, type_value, visit
+from tests.integration.console.browsing import (
+    HOSTILE,
+    MARKS,
+    click,
+    screenshot,
+    tile,
+    type_value,
+    visit,
+)
 from tests.support.servers.console import Console
 
 pytestmark = [*MARKS, pytest.mark.parametrize("url", ["grpc"], indirect=True)]
@@ -102,3 +110,26 @@ def test_a_deleted_key_has_lost_its_type(
     expect(dialog).to_contain_text("The key has lost its type, text,")
     expect(dialog.locator(".diff-titles .badge")).to_have_text(["number"])
     screenshot(page, "type-lost")
+
+
+def test_null_and_empty_text(page: Page, console: Console, store: Client) -> None:
+    store.publish({"/app/k": ""}, metadata={"/app/k": b"t1z"})
+    store.publish({"/app/k": ""}, metadata={"/app/k": b""})
+    visit(page, console, "folder-history", path="/app/")
+    expect(page.locator("summary")).to_contain_text("null → text")
+    page.get_by_role("button", name="Roll back all").click()
+    expect(page.get_by_role("dialog")).to_contain_text("The type changes from text to null.")
+    click(page, "Roll back")
+    visit(page, console, "key", path="/app/k")
+    expect(tile(page, "Type")).to_have_text("null")
+
+
+def test_the_types_of_long_and_hostile_keys(page: Page, console: Console, store: Client) -> None:
+    keys = [f"/app/{number:02}{HOSTILE}&#%\n\u2028{'設定' * 150}" for number in range(60)]
+    for metadata in (b"t1t", b"t1n"):
+        store.publish(
+            dict.fromkeys(keys, "8080"), metadata=dict.fromkeys(keys, metadata), message=HOSTILE
+        )
+    visit(page, console, "folder-history", path="/app/")
+    expect(page.locator("summary", has_text="text → number")).to_have_count(len(keys))
+    screenshot(page, "long-keys")

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from kvnode import Client, put
-from kvnode.base.limits import MIB, TXN_OPS_DEFAULT
+from kvnode import Client, delete, put
+from kvnode.base.limits import CONSOLE_PAGE_ENTRIES, MIB, TXN_OPS_DEFAULT
 from tests.integration.console.browsing import MARKS, click, screenshot, sides, visit
 from tests.support.servers.console import Console
 
@@ -190,3 +191,23 @@ def test_a_revision_that_the_store_lacks(page: Page, console: Console, store: Cl
             expect(undo).to_have_count(0)
         store.put("other")
         expect(sides(page)).to_have_text(["2", "3"])
+
+
+@pytest.mark.parametrize("compared", ["one revision", "several revisions"])
+def test_all_changed_keys_can_be_reached(
+    page: Page, console: Console, store: Client, compared: str
+) -> None:
+    names = [f"{number:03}" for number in range(CONSOLE_PAGE_ENTRIES + 1)]
+    first = store.put("many/gone").revision
+    store.put("other")
+    last = store.txn(then=[*(put(f"many/{name}") for name in names), delete("many/gone")]).revision
+    store.put("many/later")
+    older = last - 1 if compared == "one revision" else first
+    visit(page, console, "folder-history", path="many/", to=last, **{"from": older})
+    expect(page.get_by_text("And 2 more.")).to_be_visible()
+    click(page, "Show more")
+    expect(page.locator("summary .name")).to_have_text(["gone", *names])
+    expect(page.get_by_text("And 2 more.")).to_have_count(0)
+    screenshot(page, "all-changes")
+    page.get_by_role("link", name=f"Revision {last + 1}").click()
+    expect(page.locator("summary .name")).to_have_text(["later"])
