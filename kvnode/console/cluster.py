@@ -30,7 +30,7 @@ class _Responder:
 
     url: str
     status: StatusResult
-    members: list[MemberInfo]
+    members: list[MemberInfo]  # empty for a learner, which lists them only on its native port
     lag: int | None = None
     metrics: MemberMetrics | None = None
     why_no_metrics: str = ""
@@ -97,7 +97,8 @@ class ClusterRoutes:
         """Updates the member list, and returns those that answer by ID. Errors: the client's."""
         answers = _concurrently(self._ask, self._urls)
         responders = _by_id(answers)
-        self._members = next((each.members for each in responders.values()), self._members)
+        member_lists = (each.members for each in responders.values() if each.members)
+        self._members = next(member_lists, self._members)
         missing = [member for member in self._members if member.id not in responders]
         advertised = {url for member in missing for url in self._advertised(member)}
         responders = _by_id(_concurrently(self._ask, advertised - set(self._urls))) | responders
@@ -105,6 +106,11 @@ class ClusterRoutes:
             errors = [answer for answer in answers if isinstance(answer, KvnodeError)]
             # A member's refusal says more than another one's silence.
             raise max(errors, key=lambda error: isinstance(error, RequestError))
+        if not self._members:
+            raise CallerError(
+                "Only a learner responds, and it does not list the members. Add a voting member to "
+                "--endpoints."
+            )
         return responders
 
     def _advertised(self, member: MemberInfo) -> list[str]:
@@ -117,6 +123,8 @@ class ClusterRoutes:
         client = self._clients[url]
         try:
             status = client.status(timeout=PROBE_SECONDS)
+            if status.is_learner and self._scheme != "tcp":
+                return _Responder(url, status, members=[])
             members = client.member_list(serializable=True, timeout=PROBE_SECONDS).members
         except KvnodeError as error:
             return error
@@ -150,7 +158,7 @@ class ClusterRoutes:
     def _read_metrics(self, responder: _Responder) -> None:
         urls = [responder.url]
         if self._scheme == "tcp":  # the native port has no /metrics
-            client_urls = {member.id: member.client_urls for member in responder.members}
+            client_urls = {member.id: member.client_urls for member in self._members}
             urls = client_urls.get(responder.id, [])
         for url in urls:
             try:

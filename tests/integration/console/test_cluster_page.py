@@ -63,6 +63,23 @@ def test_a_member_that_is_behind_has_a_lag(page: Page, cluster: Cluster) -> None
             expect(row).to_contain_text(re.compile(r"2\d entries"))
 
 
+@pytest.mark.parametrize("store_kind", ["grpc", "native"])
+def test_a_learner(page: Page, tmp_path: Path, store_kind: str) -> None:
+    with serving(Cluster(tmp_path, 1)) as cluster:
+        (voter,) = cluster.nodes
+        learner = cluster.new_node("standby")
+        with Client(voter.endpoint, WAIT_SECONDS) as client:
+            client.member_add([learner.peer_url], learner=True)
+        learner.start()
+        url = voter.endpoint if store_kind == "native" else f"http://{voter.address}"
+        with Console(url) as console:
+            visit(page, console, "cluster")
+            row = page.get_by_role("row", name="standby")
+            expect(row).to_contain_text(re.compile("Learner.*0 entries"))
+            expect(tile(page, "Members")).to_have_text("2 of 2 up")
+            expect(page.get_by_role("alert")).to_have_count(0)
+
+
 def test_members_without_a_native_port(page: Page, cluster: Cluster) -> None:
     with Console(cluster.nodes[0].endpoint) as console:
         visit(page, console, "cluster")
