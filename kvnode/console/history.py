@@ -95,7 +95,10 @@ class HistoryRoutes:
     ) -> Json:
         """Counts the keys of a folder that differ between two revisions, and lists `limit`."""
         comparison = compare(self._client, as_folder(path), old, new, progress)
-        return describe_changes(comparison.summary, comparison.changes, limit)
+        summary = comparison.summary
+        if len(summary.first_keys) == summary.total:  # a short list stays in the order of its keys
+            return describe_summary(summary)
+        return describe_changes(summary, comparison.changes, limit)
 
     def rollback_preview(
         self, path: Key, to: int, progress: Progress, limit: int = CONSOLE_PAGE_ENTRIES
