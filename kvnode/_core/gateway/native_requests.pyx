@@ -154,8 +154,7 @@ cdef class NativeRequests:
     """
 
     cdef:
-        bint was_empty  # the last `drain` found nothing, and no input is expected
-        uint64_t sends_when_empty  # `conns.sends` before that `drain`
+        uint64_t sends_when_drained  # `conns.sends` before the last `drain`
         NativeConnections conns
         Dispatcher dispatcher
         NativeStreams streams
@@ -206,16 +205,7 @@ cdef class NativeRequests:
         """
         if self.backlogs or self.conns.sockets.due:
             return True
-        return not self.was_empty or self.sends_when_empty != self.conns.sends
-
-    def expect_input(self) -> None:
-        """Sets `wants_turn` until the next `on_empty`."""
-        self.was_empty = False
-
-    def on_empty(self, uint64_t sends) -> None:
-        """Records that `drain` found nothing. `sends` is `conns.sends` from before that call."""
-        self.was_empty = True
-        self.sends_when_empty = sends
+        return self.sends_when_drained != self.conns.sends
 
     def reassure_writers(self) -> None:
         """Sends RECEIVING to the clients that should wait, whether their requests are read or not.
@@ -242,6 +232,7 @@ cdef class NativeRequests:
         cdef NativeConnections connections = self.conns
         cdef zmq_msg ident, body
         connections.start_reading(now_us)
+        self.sends_when_drained = connections.sends
         cdef int count = self.serve_backlogs() if may_handle and self.backlogs else 0
         cdef uint64_t until = work_done() + QUEUE_WORK if may_handle else 0
         connections.zmq.init(&ident)

@@ -116,10 +116,8 @@ class NativePort:
         The descriptor is edge-triggered, and a send consumes the edge of input that has arrived in
         the meantime. The socket must therefore be read again after every send.
         """
-        self.messages.expect_input()
         until = work_done() + QUEUE_SHARE
         for _ in range(DRAINS_MAX):
-            sends = self.conns.sends
             is_overloaded = self.proposals.is_full()
             count = self.messages.drain(monotonic_ns() // 1000, self.serving and not is_overloaded)
             if (is_overloaded or self.sockets.waiting) and not self.is_reassuring:
@@ -127,11 +125,12 @@ class NativePort:
             if armed:
                 hit("drain")
             if count == 0 and pumped:
-                self.messages.on_empty(sends)
                 return
             self.pump()
             pumped = True
             self.accounts.maybe_measure()
+            if not self.messages.wants_turn:
+                return
             if work_done() >= until:
                 break
         self.turns.soon()  # a flood must not keep the loop from its other work

@@ -38,7 +38,7 @@ def ping_without_an_edge(binding: NativeClient) -> None:
     binding.wait_for_router()  # consumes the edge, as a send would
 
 
-def test_a_message_that_arrives_while_others_are_served_is_read(
+def test_a_message_that_arrives_while_a_turn_sends_is_read(
     gateway: Gateway, binding: NativeClient
 ) -> None:
     native, pump = gateway.ports.native, gateway.ports.native.pump
@@ -47,6 +47,7 @@ def test_a_message_that_arrives_while_others_are_served_is_read(
         native.pump = pump
         pump()
         ping_without_an_edge(binding)
+        native.conns.leave()  # any send
 
     native.pump = pump_and_ping
     native.on_socket()
