@@ -21,6 +21,7 @@ from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.lease_calls import LeaseCalls
 from kvnode._core.gateway.native_connections import NativeConnections
+from kvnode._core.shared import connection_errors
 from kvnode._core.shared.metrics import native_path
 from kvnode._core.shared.work import QUEUE_SHARE, count_python_call, work_done
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
@@ -29,7 +30,7 @@ from kvnode.base.connections.authors import ClientIdentity
 from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.system.clock import monotonic_us
 from kvnode.server.gateway.member import LocalMember
-from kvnode.server.gateway.native.hello import HelloExchange, guard_connection
+from kvnode.server.gateway.native.hello import HelloExchange, close_after_bug, guard_connection
 from kvnode.server.gateway.native.waiting_requests import (
     WAITING_KINDS,
     ConnectionKey,
@@ -43,6 +44,7 @@ TURN_REQUESTS = 64  # per connection
 _NEED_OF = {kind: NEEDS[request.rpc] for kind, request in REQUESTS.items() if request.rpc}
 _NOTHING = Need.NOTHING
 _OK = Code.OK
+_STATUS = Kind.STATUS
 
 
 class NativeAdmin:
@@ -106,10 +108,10 @@ class NativeAdmin:
                 break
             # It returns to the end of the dict, so the next turn begins with the others.
             requests = self.waiting.pop(client)
-            start = guard_connection(self.conns, *client, NativeCall.start)
             for _ in range(min(len(requests), TURN_REQUESTS)):
                 if work_done() < until:
-                    start(requests.popleft())
+                    call = requests.popleft()
+                    call.start()
                     self.accounts.maybe_measure()
             if requests and self.conns.is_open(*client):
                 self.waiting[client] = requests
@@ -131,14 +133,21 @@ class NativeCall:
     arrived_us: int
 
     def start(self) -> None:
-        """Execute the request, if its user is allowed to."""
+        """Execute the request, if its user is allowed to. An exception closes the connection."""
         count_python_call(len(self.body))
-        if self._admit() == _OK:
-            self._execute()
-        else:
-            # This member's database may be lagging, so check again after a read index.
-            again = guard_connection(self.admin.conns, self.conn, self.generation, self.admit_again)
-            self.admin.member.wait_read_index(again)
+        try:
+            if self._admit() == _OK:
+                self._execute()
+            else:
+                self._wait_to_admit_again()
+        except Exception as error:
+            connection_errors.report(error)
+            close_after_bug(self.admin.conns, self.conn, self.generation)
+
+    def _wait_to_admit_again(self) -> None:
+        """This member's database may be lagging, so check again after a read index."""
+        again = guard_connection(self.admin.conns, self.conn, self.generation, self.admit_again)
+        self.admin.member.wait_read_index(again)
 
     def _admit(self) -> int:
         return self.admin.admission.admit(self.client[0], _NEED_OF.get(self.kind, _NOTHING))
@@ -152,7 +161,7 @@ class NativeCall:
     def _execute(self) -> None:
         admin, kind, body, user = self.admin, self.kind, self.body, self.client[0]
         member = admin.member
-        if member.availability.closed and kind != Kind.STATUS:
+        if kind != _STATUS and member.availability.closed:
             self.respond(member.availability.closed_code, b"")
         elif kind in FRAME_OF:  # lease requests that the leader answers from memory
             admin.leases.submit(kind, body, self.respond, user, self.is_wanted)

@@ -36,12 +36,15 @@ CLIENT_NAME_CHARS_MAX = 64
 NO_SESSION = 0
 
 
+def close_after_bug(conns: NativeConnections, conn: int, generation: int) -> None:
+    conns.reject(conn, generation, Code.UNAVAILABLE, b"internal error, see the log of this member")
+
+
 def guard_connection(
     conns: NativeConnections, conn: int, generation: int, work: Callable[..., None]
 ) -> Callable[..., None]:
     """Return a callback that runs `work`, and closes the connection if that raises."""
-    text = b"internal error, see the log of this member"
-    return guarded(work, partial(conns.reject, conn, generation, Code.UNAVAILABLE, text))
+    return guarded(work, partial(close_after_bug, conns, conn, generation))
 
 
 @dataclass(eq=False)
