@@ -57,6 +57,12 @@ def read_process_activity(pid: int) -> Activity:
     return Activity(steps or monotonic_us())
 
 
+def _silence(counters: SharedCounters, record: int, clock_us: Callable[[], int]) -> float:
+    # The counters come first, so that they are not later than the clock.
+    ran_at_us = max(counters.get(record + _HEARTBEAT), counters.get(record + _ACTIVITY))
+    return (clock_us() - ran_at_us + counters.get(record + _BLOCKED)) / 1e6
+
+
 class Heartbeats:
     """The progress of each process, by its title. Without a node's `counters`, it has its own."""
 
@@ -145,11 +151,7 @@ class Heartbeats:
 
     def silence(self, title: str) -> float:
         """Returns the seconds for which a process has made no progress."""
-        # Each probe asks this for every process, so it avoids the calls of `_get`.
-        get, record = self.counters.get, self.records[title]
-        # The counters come first, so that they are not later than the clock.
-        ran_at_us = max(get(record + _HEARTBEAT), get(record + _ACTIVITY))
-        return (self.clock_us() - ran_at_us + get(record + _BLOCKED)) / 1e6
+        return _silence(self.counters, self.records[title], self.clock_us)
 
     def silences(self) -> dict[str, float]:
         """Returns the `silence` of each process that is reported (invariant 1)."""
