@@ -39,6 +39,10 @@ LEASE_SECONDS = 60
 """The TTL of the lease that is granted to a contender without one."""
 _NOT_LEADER = "election: not leader"
 _WATCH = "/etcdserverpb.Watch/Watch"
+# A request is built three times as fast from dicts and numbers as from messages and enums' names.
+_ASCEND, _DESCEND = rpcpb.RangeRequest.ASCEND, rpcpb.RangeRequest.DESCEND
+_SORT_BY_CREATION = rpcpb.RangeRequest.CREATE
+_COMPARE_CREATION = rpcpb.Compare.CREATE
 
 
 def handle(services: LocalServices, method: str, request: Any, reply: Reply) -> None:
@@ -70,10 +74,15 @@ def _has_code(error: BaseException, code: Code) -> bool:
     return isinstance(error, Refused) and (error.status, error.text) == STATUS[code]
 
 
-def _first_key_range(name: bytes, order: str = "ASCEND") -> dict[str, Any]:
-    """Return the RangeRequest fields for the oldest key under a name (DESCEND: the newest)."""
-    keys = {"key": name + b"/", "range_end": name + b"0"}  # "0" is the character after "/"
-    return keys | {"limit": 1, "sort_order": order, "sort_target": "CREATE"}
+def _first_key_range(name: bytes, order: int = _ASCEND) -> dict[str, Any]:
+    """Return the RangeRequest fields for the oldest key under a name (_DESCEND: the newest)."""
+    return {
+        "key": name + b"/",
+        "range_end": name + b"0",  # "0" is the character after "/"
+        "limit": 1,
+        "sort_order": order,
+        "sort_target": _SORT_BY_CREATION,
+    }
 
 
 def _leader_of(
@@ -195,7 +204,7 @@ class Contender:
         self, own_key: electionpb.LeaderKey, success: Sequence[Any], failure: Sequence[Any] = ()
     ) -> rpcpb.TxnResponse:
         """Run a transaction that tests whether the key was created at its `rev` (0: is absent)."""
-        created = rpcpb.Compare(key=own_key.key, target="CREATE", create_revision=own_key.rev)
+        created = {"key": own_key.key, "target": _COMPARE_CREATION, "create_revision": own_key.rev}
         txn: rpcpb.TxnResponse = await self._call(
             "KV/Txn", compare=[created], success=success, failure=failure
         )
@@ -275,7 +284,7 @@ class Contender:
 
         Each contender watches only its predecessor, so a release wakes just one of them.
         """
-        predecessor = _first_key_range(own_key.name, "DESCEND")
+        predecessor = _first_key_range(own_key.name, _DESCEND)
         predecessor["max_create_revision"] = own_key.rev - 1
         read = [{"request_range": predecessor}]
         while True:
