@@ -72,7 +72,8 @@ class HandshakeThreads:
         result: Future[bool] = Future()
         with self.lock:
             if source not in self.waiting:
-                self._queue_turn(source)
+                self.turns[source] = None
+                self.threads.submit(self._run_turns)
             if has_begun and source in self.turns:
                 self.turns.move_to_end(source, last=False)
             steps = self.waiting.setdefault(source, OrderedDict())
@@ -84,26 +85,23 @@ class HandshakeThreads:
             with self.lock:
                 steps.pop(result, None)
 
-    def _queue_turn(self, source: str) -> None:
-        """Queues an address after the others. The caller holds the lock."""
-        self.turns[source] = None
-        self.threads.submit(self._run_next)
-
-    def _run_next(self) -> None:
-        with self.lock:
-            source, _ = self.turns.popitem(last=False)
-            steps = self.waiting[source]
-            if not steps:
-                del self.waiting[source]
-                return
-            result, step = steps.popitem(last=False)
-        if result.set_running_or_notify_cancel():
-            try:
-                result.set_result(step())
-            except Exception as error:
-                result.set_exception(error)
-        with self.lock:
-            self._queue_turn(source)
+    def _run_turns(self) -> None:
+        """Runs steps until the next address has none left. There is one call for each address."""
+        while True:
+            with self.lock:
+                source, _ = self.turns.popitem(last=False)
+                steps = self.waiting[source]
+                if not steps:
+                    del self.waiting[source]
+                    return
+                result, step = steps.popitem(last=False)
+            if result.set_running_or_notify_cancel():
+                try:
+                    result.set_result(step())
+                except Exception as error:
+                    result.set_exception(error)
+            with self.lock:
+                self.turns[source] = None
 
 
 class TlsHandshake:
