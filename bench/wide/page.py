@@ -13,13 +13,16 @@ from collections.abc import Iterable, Sequence
 from bench.harness.rows import Row, spread
 from bench.wide.figures import CPU, GROUPS
 
+_NATIVE_PORT = "each message also passes through a Unix socket and libzmq's thread"
 CAUSES = {
     r"^Short command": "the start of Python",
-    r"snapshot restore": "two starts of Python, and a WAL segment that is filled with zeros",
+    r"snapshot restore": "two starts of Python, a WAL segment of zeros, and a first scrub",
     r"^Command": "the start of Python, and a Python object for each key",
     r"^Client": "the client builds an object for each key",
     r"^HTTP": "HTTP/1.1 and the page run in Python, and a probe reads the member's status",
     r"lock|campaign|proclaim|leader of": "the service runs in Python, and makes local calls",
+    r"TTL with many keys": "the gateway asks the consensus process, and verifies each key's record",
+    r"^ZeroMQ: (keep-alive.*|TTL.*), \d+ clients": _NATIVE_PORT,
     r"keep-alive|TTL|of leases": (
         "the gateway asks the consensus process; in a cluster, a quorum also confirms the leader"
     ),
@@ -34,7 +37,7 @@ CAUSES = {
     ),
     r"status|alarms|members|downgrade|transfer to": "the handler runs in Python",
     r"^(JSON|WebSocket)": "HTTP/1.1 and the conversion of JSON",
-    r"^ZeroMQ": "each message also passes through a Unix socket and libzmq's thread",
+    r"^ZeroMQ": _NATIVE_PORT,
     r"": "other causes",
 }
 """Why a row is behind. The first pattern that matches its name counts."""
