@@ -338,12 +338,12 @@ def test_version_and_help(bare: Run) -> None:
     ],
 )
 def test_install_scripts_read_the_version_as_they_read_etcds(bare: Run, script: str) -> None:
-    printed = [ok(bare("--version"))]
+    printed = {ok(bare("--version")): ETCD_VERSION}
     if program := etcd.find("etcd", build=False):
-        printed.append(subprocess.run([program, "--version"], capture_output=True).stdout)
-    for text in printed:
+        printed[subprocess.run([program, "--version"], capture_output=True).stdout] = etcd.VERSION
+    for text, version in printed.items():
         done = subprocess.run(["sh", "-c", script], input=text, capture_output=True)
-        assert done.stdout == f"{ETCD_VERSION}\n".encode()
+        assert done.stdout == f"{version}\n".encode()
 
 
 @pytest.mark.parametrize(
