@@ -218,7 +218,6 @@ def create_log(
             snapshot_term=term,
         ),
         segment_bytes=DiskSpace(layout.wal).segment_bytes(segment_bytes),
-        spares=0,  # the node prepares one in the background
     ).close()
 
 
