@@ -247,7 +247,7 @@ def _check_backslashes(value: str, statement: _Statement) -> None:
 
 
 def _check_quotes(value: str, line: int) -> None:
-    """Accepts quotes around some of the words, as in a command: `"C:\\My App\\a.exe" --verbose`.
+    """Accepts quotes around some of the words, as in a command: `"C:\\My App\\a.exe" /quiet`.
 
     Errors: _AmbiguousError, FormatError.
     """

@@ -171,7 +171,8 @@ def test_random_stores_against_a_model(
         client.put(rng.choice(keys), "1", lease=lease)
         source = {key: rng.choice("1112") for key in rng.sample(keys, 12)} | {"/p/n": str(turn)}
         plan = pipeline.plan(client, source, prefix="/p/", prune=prune, exclude="*.lock")
-        compared, touched = source.keys() | prunable(), rng.choice(keys)
+        written = {key: value for key, value in source.items() if not key.endswith(".lock")}
+        compared, touched = written.keys() | prunable(), rng.choice(keys)
         if rng.random() < 0.6 or not client.delete(touched).deleted:
             client.put(touched, "3", lease=rng.choice([0, lease]))
         doomed = prunable()
@@ -182,7 +183,7 @@ def test_random_stores_against_a_model(
         except ConflictError:
             assert touched in compared | doomed
             plan.apply(**ANY)
-        assert store.contents() == expected | source
+        assert store.contents() == expected | written
 
 
 def test_a_comparison_reads_one_revision(
