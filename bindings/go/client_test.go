@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -182,6 +183,31 @@ func TestManyGoroutines(t *testing.T) {
 
 // The sizes put the borders of the pieces anywhere in a response. Some calls give up at once, and
 // their late responses must reach nobody else.
+func TestABurstIsSentWhileAllProcessorsAreBusy(t *testing.T) {
+	client, ctx, key := connect(t, node)
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	for range 8 * runtime.GOMAXPROCS(0) {
+		go func() {
+			for ctx.Err() == nil {
+			}
+		}()
+	}
+	put := &pb.PutRequest{Key: key, Value: make([]byte, 10_000)} // Each needs its own message.
+	results := make(chan error, 1000)
+	for range cap(results) {
+		go func() {
+			_, err := client.Put(ctx, put)
+			results <- err
+		}()
+	}
+	for range cap(results) {
+		if err := <-results; err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
 func TestEachCallGetsItsOwnResponse(t *testing.T) {
 	client, ctx, _ := connect(t, node)
 	var group sync.WaitGroup

@@ -302,14 +302,26 @@ func (c *connection) writeLoop() error {
 		// Go would run this goroutine right after the caller that woke it, and each message would
 		// have one request. This lets the other callers that are ready add theirs.
 		runtime.Gosched()
-		if err := c.socket.send(c.takeOutgoing(buffer)...); err != nil {
+		if err := c.sendBacklog(buffer); err != nil {
 			return err
 		}
 	}
 }
 
-// takeOutgoing returns the messages to send now. They use the buffer until they are sent.
-func (c *connection) takeOutgoing(buffer []byte) []message {
+// sendBacklog sends all that the credit allows. It doesn't yield between messages, because in a
+// busy program, each yield lasts until all other goroutines have had their turn.
+func (c *connection) sendBacklog(buffer []byte) error {
+	for {
+		outgoing, more := c.takeOutgoing(buffer)
+		if err := c.socket.send(outgoing...); err != nil || !more {
+			return err
+		}
+	}
+}
+
+// takeOutgoing returns the messages to send now, and whether more requests can follow at once.
+// The messages use the buffer until they are sent.
+func (c *connection) takeOutgoing(buffer []byte) (outgoing []message, more bool) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	m := message{opcode: opRequests, payload: buffer}
@@ -326,7 +338,7 @@ func (c *connection) takeOutgoing(buffer []byte) []message {
 			break
 		}
 		if m.count > 0 && len(m.payload)+int(cost) > messageBytes {
-			c.wake.notify()
+			more = true
 			break
 		}
 		e.creditUsed = cost
@@ -334,12 +346,12 @@ func (c *connection) takeOutgoing(buffer []byte) []message {
 		c.waiting = c.waiting[1:]
 		m.add(e.request)
 	}
-	outgoing := c.control
+	outgoing = c.control
 	c.control = nil
 	if m.count > 0 {
 		outgoing = append(outgoing, m)
 	}
-	return outgoing
+	return outgoing, more
 }
 
 func (c *connection) readLoop() error {
