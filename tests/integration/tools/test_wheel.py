@@ -17,7 +17,9 @@ import zipfile
 from http.cookiejar import CookieJar
 from pathlib import Path
 
+import pyarrow
 import pytest
+from pyarrow import parquet
 
 from kvnode import __version__
 from kvnode.base import typed_modules
@@ -41,6 +43,7 @@ COMMANDS = {
         "exec --prefix /none/ --allow-empty -- ls",
         "version",
     ],
+    "arrow": ["import prices.parquet --prefix /prices/ --key-template {sku}"],
     "backup": [
         "backup --archive plain",
         "backup list --archive plain",
@@ -51,7 +54,7 @@ COMMANDS = {
     ],
     "bench": [BENCH],
     "import": [
-        "validate examples/shop --schema <(echo {})",
+        """validate examples/shop --schema <(echo '{"properties": {"web": {"type": "object"}}}')""",
         "import examples/shop --prefix /shop/",
         "export --prefix /shop/ --format yaml",
         "history --prefix /shop/",
@@ -226,6 +229,8 @@ def test_each_extra_is_enough_for_its_commands(dist: Path, tmp_path: Path, extra
     with Node(tmp_path / "data") as node:
         installed.env["KVNODE_ENDPOINTS"] = node.address
         installed.check("kvnode", "put", "/shop/a", "1")
+        if extra == "arrow":
+            parquet.write_table(pyarrow.table({"sku": ["a1"]}), tmp_path / "prices.parquet")
         if extra == "backup":
             with installed.start(
                 "is verified", "backup", "--follow", f"--archive={tmp_path}/archive"
