@@ -219,7 +219,6 @@ _LABELS = {
         "leader": "Leader",
         "is_learner": "IsLearner",
         "raft_index": "RaftIndex",
-        "raft_term": "RaftTerm",
         "raft_applied_index": "RaftAppliedIndex",
     },
 }
