@@ -31,7 +31,7 @@ def option_lines(options: dict[str, Any]) -> Iterator[str]:
     """Yields a line for each option. A pull request chooses their texts, so each stays one line."""
     for name, value in options.items():
         text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
-        yield f"# {name}: {printable(text.encode(errors='backslashreplace'))}"
+        yield printable(f"# {name}: {text}".encode(errors="backslashreplace"))
 
 
 def overwritten_lines(revisions: list[Overwritten], lines_max: int | None = None) -> Iterator[str]:

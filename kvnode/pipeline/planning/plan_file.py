@@ -125,7 +125,15 @@ def read_plan(path: PathName) -> tuple[Target, ReviewedState, dict[str, Any]]:
             head = msgspec.json.decode(file.readline(), type=_PlanHead)
             options = msgspec.convert(json.loads(head.options), dict[str, Any])
             keys = _read_keys(file) if version >= 3 else _read_keys_of_format_2(file)
-    except BadGzipFile, EOFError, zlib.error, msgspec.DecodeError, ValueError, OverflowError:
+    except (
+        BadGzipFile,
+        EOFError,
+        zlib.error,
+        msgspec.DecodeError,
+        ValueError,
+        OverflowError,
+        RecursionError,
+    ):
         raise corrupted from None
     target = Target(
         head.prefix,

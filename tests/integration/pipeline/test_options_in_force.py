@@ -1,5 +1,6 @@
 """A reviewer sees each option that a pull request can set."""
 
+import gzip
 import json
 from pathlib import Path
 
@@ -40,3 +41,22 @@ def test_a_comment_shows_the_flags(store):
     store.run("import a.yml --prefix /p/")
     comment = store.run("diff a.yml --prefix /p/ --prune --exclude optional:b -w markdown")
     assert '# prefix: /p/\n# prune: true\n# exclude: ["b"]' in comment
+
+
+def save_plan_with_options(store, options):
+    Path("a.json").write_text('{"a": 1}')
+    store.run("import a.json --prefix /p/")
+    store.run("diff a.json --prefix /p/ --save plan")
+    version, head, rest = gzip.decompress(Path("plan").read_bytes()).split(b"\n", 2)
+    head = json.dumps(json.loads(head) | {"options": options}).encode()
+    Path("plan").write_bytes(gzip.compress(b"\n".join([version, head, rest])))
+
+
+def test_the_name_of_a_saved_option_stays_text(store):
+    save_plan_with_options(store, json.dumps({"\x1b[2J\n+ /p/b": True}))
+    assert "# \\x1b[2J\\n+ /p/b: true" in store.run("import --plan plan --dry-run").splitlines()
+
+
+def test_saved_options_that_are_nested_too_deeply_are_refused(store):
+    save_plan_with_options(store, "[" * 1_000_000)
+    assert "is not a plan, or it is corrupt" in store.refused("import --plan plan")
