@@ -9,16 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from heapq import nsmallest
 
-from kvnode.base.progress import Progress
 from kvnode.base.text.key_names import name_of
 from kvnode.client.client import Client
 from kvnode.client.results import Event
 from kvnode.console.access import Json
 from kvnode.pipeline.changes import Action, Change, Summary
-from kvnode.pipeline.keys import Exclusions
-from kvnode.pipeline.planning.comparison import Comparison, Target
-from kvnode.pipeline.source.kinds import Store, read_keys
-from kvnode.pipeline.store_reader import StoreReader
 
 
 def describe_summary(summary: Summary) -> Json:
@@ -42,17 +37,6 @@ def keys_of_revision(client: Client, folder: bytes, revision: int, limit: int) -
     replay = client.past_events(folder, prefix=True, start_revision=revision)
     events = (event for event in next(replay, []) if event.kv.mod_revision == revision)
     return _deleted_first(((_action_of(event), event.kv.key) for event in events), limit)
-
-
-def compare(client: Client, folder: bytes, old: int, new: int, progress: Progress) -> Comparison:
-    """Compares a folder at two revisions, without leased keys.
-
-    Errors: PipelineError if a revision is compacted or does not exist, and the client's.
-    """
-    exclusions = Exclusions(folder, ())
-    newer = read_keys(Store(client, revision=new), exclusions, folder, progress)
-    target = Target(folder, exclusions, prune=True, skip_existing=False, spared=newer.leased_keys)
-    return Comparison(newer.records, target, StoreReader(client, old), progress)
 
 
 def _action_of(event: Event) -> Action:

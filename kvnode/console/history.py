@@ -23,16 +23,12 @@ from kvnode.client.client import Client
 from kvnode.client.messages import as_folder, prefix_range
 from kvnode.client.reads.readable_keys import EVERYTHING, KeySpan
 from kvnode.console.access import Access, Json, maybe_unchanged
-from kvnode.console.changed_keys import (
-    compare,
-    describe_changes,
-    describe_summary,
-    keys_of_revision,
-)
+from kvnode.console.changed_keys import describe_changes, describe_summary, keys_of_revision
 from kvnode.console.keys import describe_stamp
 from kvnode.console.leases import unless_denied
 from kvnode.pipeline.errors import CompactedReadError, TooLargeError
 from kvnode.pipeline.reports.disk_usage import Size
+from kvnode.pipeline.reports.history import diff_revisions
 from kvnode.pipeline.store_reader import StoreReader
 
 _ANY_DELETIONS: Json = {"max_deletes": "100%", "allow_empty_source": True}
@@ -94,7 +90,7 @@ class HistoryRoutes:
         self, path: Key, old: int, new: int, progress: Progress, limit: int = CONSOLE_PAGE_ENTRIES
     ) -> Json:
         """Counts the keys of a folder that differ between two revisions, and lists `limit`."""
-        comparison = compare(self._client, as_folder(path), old, new, progress)
+        comparison = diff_revisions(self._client, as_folder(path), old, new, progress)
         summary = comparison.summary
         if len(summary.first_keys) == summary.total:  # a short list stays in the order of its keys
             return describe_summary(summary)

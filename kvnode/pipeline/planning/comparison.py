@@ -197,7 +197,7 @@ class Comparison:
         self.summary = Summary()
         self.guards: list[RangeGuard] = []
         self.prunable = 0  # with prune: stored keys that are neither leased nor excluded
-        self._records = records
+        self.records = records
         self.store = reader.client
         self._target = target
         self.contradictions = leftovers.contradictions
@@ -233,7 +233,7 @@ class Comparison:
         """
         target = self._target
         reader = StoreReader(self.store, self.revision, stamps=True)
-        for records, pages in _read_ahead(_sections(self._records, target, self._stale, reader)):
+        for records, pages in _read_ahead(_sections(self.records, target, self._stale, reader)):
             in_source = {record.key for record in records}
             for stored in chain.from_iterable(pages):
                 key = stored.key

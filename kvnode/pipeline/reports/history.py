@@ -237,13 +237,20 @@ def compare_revisions(
     Errors: PipelineError if a revision is compacted or does not exist, and the client's errors.
     """
     prefix = as_folder(prefix)
-    exclusions = Exclusions(prefix, ())
-    newer = read_keys(Store(client, revision=new), exclusions, prefix, progress)
-    target = Target(prefix, exclusions, prune=True, skip_existing=False, spared=newer.leased_keys)
-    summary = Comparison(newer.records, target, StoreReader(client, old), progress).summary
-    if warn and not (summary or newer.records.item_count):
+    comparison = diff_revisions(client, prefix, old, new, progress)
+    if warn and not (comparison.summary or comparison.records.item_count):
         warn_if_no_keys(client, prefix)
-    return summary
+    return comparison.summary
+
+
+def diff_revisions(
+    client: Client, folder: bytes, old: When, new: When, progress: Progress
+) -> Comparison:
+    """Like `compare_revisions`, but the result also has each change."""
+    exclusions = Exclusions(folder, ())
+    newer = read_keys(Store(client, revision=new), exclusions, folder, progress)
+    target = Target(folder, exclusions, prune=True, skip_existing=False, spared=newer.leased_keys)
+    return Comparison(newer.records, target, StoreReader(client, old), progress)
 
 
 def _select(prefix: Data, key: Data, exclude: Data | Iterable[Data]) -> tuple[_Span, Exclusions]:
