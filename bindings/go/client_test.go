@@ -181,8 +181,6 @@ func TestManyGoroutines(t *testing.T) {
 	}
 }
 
-// The sizes put the borders of the pieces anywhere in a response. Some calls give up at once, and
-// their late responses must reach nobody else.
 func TestABurstIsSentWhileAllProcessorsAreBusy(t *testing.T) {
 	client, ctx, key := connect(t, node)
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
@@ -208,6 +206,8 @@ func TestABurstIsSentWhileAllProcessorsAreBusy(t *testing.T) {
 	}
 }
 
+// The sizes put the borders of the pieces anywhere in a response. Some calls give up at once, and
+// their late responses must reach nobody else.
 func TestEachCallGetsItsOwnResponse(t *testing.T) {
 	client, ctx, _ := connect(t, node)
 	var group sync.WaitGroup

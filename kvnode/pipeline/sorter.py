@@ -60,7 +60,7 @@ class Sorter[T]:
         return items
 
     def end_run(self) -> None:
-        """Makes `choose` see the items of one key so far, before it sees any later one."""
+        """Sorts the items added so far, and resolves their duplicates before more are added."""
 
         def write_block(block: bytes, count: int) -> None:
             self._blocks.extend([block])

@@ -91,7 +91,7 @@ class Display(ProgressBar):
         elif self._as_markdown:
             write_line("\n".join(comment_lines(plan, shown, options)))
         else:
-            # Otherwise the command line has all of them.
+            # Print the options only if some come from a file, and not from the command line.
             if is_saved or options.keys() & {"environment", "options-of-layers"}:
                 for line in option_lines(options):
                     write_line(line)
