@@ -19,7 +19,8 @@ turn* is CLIENT_WORK units of CPU work (shared/work).
 
 Invariants:
 1. Each keep-alive gets one response, unless its stream is gone or ends with an error.
-2. A half-closed stream ends with OK after its last response.
+2. A half-close or a refused request ends a stream after the responses to all earlier requests. As in
+   etcd, requests after a refused one renew nothing. Only a batch that is given up ends it at once.
 3. A batch is kept until it is answered, its deadline passes, or its callers have left. Resending it
    until then is safe, because it changes nothing but the expiry times of leases.
 4. At most `open_max` requests are held. A client that does not read its responses loses its stream.
@@ -116,7 +117,8 @@ cdef struct LeaseRequest:
 cdef struct KeepAliveStream:
     CallHandle call
     uint32_t pending  # unanswered requests
-    bint half_closed
+    bint is_ending  # it takes no more requests, and ends once none is pending
+    Code code  # what it ends with
 
 
 cdef inline LeaseRequest new_request(uint32_t user) noexcept:
@@ -225,18 +227,23 @@ cdef class LeaseCalls(MethodHandler):
         assert sorted(callbacks) == sorted(self.callbacks)
         for entry in self.streams:
             assert entry.second.pending == pending[entry.first]
-            assert entry.second.pending or not entry.second.half_closed, "a stream was not ended"
+            assert entry.second.pending or not entry.second.is_ending, "a stream was not ended"
 
     # --- requests -------------------------------------------------------------------------------
 
     cdef int on_open(self, CallHandle call, int method) except -1:
         if method == KEEP_ALIVE:
-            self.streams[key_of(call)] = KeepAliveStream(call=call, pending=0, half_closed=False)
+            self.streams[key_of(call)] = KeepAliveStream(
+                call=call, pending=0, is_ending=False, code=CODE_OK
+            )
         return 0
 
     cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
-        if method == KEEP_ALIVE:
-            self.streams[key_of(call)].pending += 1
+        cdef KeepAliveStream *stream = self.stream_of(call)
+        if stream != NULL:
+            if stream.is_ending:
+                return 0
+            stream.pending += 1
         cdef LeaseRequest request = new_request(self.calls.user(call))
         request.call = call
         return self.enqueue(request, method, p, n)
@@ -291,11 +298,11 @@ cdef class LeaseCalls(MethodHandler):
         return 0
 
     cdef int on_half_close(self, CallHandle call, int method) except -1:
-        if self.streams.count(key_of(call)):
-            self.streams[key_of(call)].half_closed = True
-            if self.streams[key_of(call)].pending == 0:
-                self.finish(call, CODE_OK)
-        return 0
+        cdef KeepAliveStream *stream = self.stream_of(call)
+        if stream == NULL:
+            return 0
+        stream.is_ending = True
+        return 0 if stream.pending else self.finish(call, stream.code)
 
     cdef int on_gone(self, CallHandle call, int method) except -1:
         self.streams.erase(key_of(call))
@@ -384,11 +391,16 @@ cdef class LeaseCalls(MethodHandler):
         """
         cdef vector[LeaseRequest] requests, of_served_users
         cdef unordered_map[uint32_t, uint64_t] work  # by user
+        cdef unordered_map[uint64_t, Code] refusals  # by stream
         cdef uint64_t before, until = work_clock() + QUEUE_WORK
         cdef Code code = CODE_UNAVAILABLE
         cdef Status rc
         requests.swap(batch.requests)
         for request in requests:
+            if not request.callback and refusals.count(key_of(request.call)):
+                self.open_count -= 1
+                self.refuse(request, refusals[key_of(request.call)])
+                continue
             # The request stays paused if its user's share or the turn is used up already.
             rc = STATUS_PAUSED
             while (
@@ -406,6 +418,8 @@ cdef class LeaseCalls(MethodHandler):
             elif rc != STATUS_PAUSED:
                 self.open_count -= 1
                 self.refuse(request, code)
+                if not request.callback:
+                    refusals[key_of(request.call)] = code
             elif work[request.user]:
                 of_served_users.push_back(request)  # these go last in the next turn
             else:
@@ -445,7 +459,7 @@ cdef class LeaseCalls(MethodHandler):
     def give_up(self, double now, Code code) -> None:
         """Refuses the batches that have reached their deadline, or for which no caller waits.
 
-        As in etcd, a refused keep-alive ends its whole stream.
+        Their streams end at once, or the response to a later keep-alive could leave a gap.
         """
         cdef LeaseBatch batch
         for batches in (self.sent, self.replied):
@@ -454,7 +468,10 @@ cdef class LeaseCalls(MethodHandler):
                     del batches[token]
                     self.open_count -= batch.requests.size()
                     for request in batch.requests:
-                        self.refuse(request, code)
+                        if request.callback:
+                            self.refuse(request, code)
+                        else:
+                            self.finish(request.call, code)
 
     cdef bint is_wanted(self, LeaseBatch batch) noexcept:
         for request in batch.requests:
@@ -582,9 +599,25 @@ cdef class LeaseCalls(MethodHandler):
         cdef bint streaming = self.streams.erase(key_of(call))
         return self.calls.finish_code(call, code, streaming)
 
+    cdef KeepAliveStream *stream_of(self, CallHandle call) noexcept:
+        """Returns NULL if the call is unary, or has ended."""
+        return &self.streams[key_of(call)] if self.streams.count(key_of(call)) else NULL
+
+    cdef int end_request(self, CallHandle call, Code code) except -1:
+        """Ends the call, unless it is a stream that goes on or owes responses (invariant 2)."""
+        cdef KeepAliveStream *stream = self.stream_of(call)
+        if stream == NULL:
+            return self.finish(call, code)
+        stream.pending -= 1
+        if code:
+            # This replaces the code of a later request, which `enqueue` may have refused already.
+            stream.is_ending = True
+            stream.code = code
+        return 0 if stream.pending or not stream.is_ending else self.finish(call, stream.code)
+
     cdef int refuse(self, LeaseRequest request, Code code) except -1:
         if not request.callback:
-            return self.finish(request.call, code)
+            return self.end_request(request.call, code)
         self.callbacks.pop(request.callback)[0](code, b"")
         return 0
 
@@ -598,17 +631,11 @@ cdef class LeaseCalls(MethodHandler):
         return out
 
     cdef int close_response(self, LeaseRequest request) except -1:
-        cdef KeepAliveStream *stream
         if request.callback:
             self.callbacks.pop(request.callback)[0](CODE_OK, self.take_scratch())
             return 0
         self.calls.end_message(request.call)
-        if self.streams.count(key_of(request.call)):
-            stream = &self.streams[key_of(request.call)]
-            stream.pending -= 1
-            if stream.pending or not stream.half_closed:
-                return 0
-        return self.finish(request.call, CODE_OK)
+        return self.end_request(request.call, CODE_OK)
 
     cdef int answer_batch(self, LeaseBatch batch, RangeReader reader) except -1:
         cdef const uint8_t *p = <const uint8_t *>batch.reply + HEAD_BYTES

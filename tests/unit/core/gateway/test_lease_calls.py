@@ -11,9 +11,13 @@ from kvnode.base.codes import Code
 from kvnode.base.limits import MIB
 from kvnode.proto import rpc_pb2 as pb
 from tests.ext.local_calls import LocalCalls
+from tests.ext.memory_store import MemStore
+from tests.oracle.requests import LeaseGrant, Put
+from tests.unit.core.gateway.lease_users import AL, EMPTY, FORBIDDEN, Leases
 
 KEEP_ALIVE = next(number for path, number, _ in METHODS if path.endswith(b"KeepAlive"))
 REQUEST = pb.LeaseKeepAliveRequest(ID=7).SerializeToString()
+MALFORMED = b"\x08"
 
 
 @pytest.mark.parametrize(("space", "is_served"), [(0, True), (-MIB, True), (-17 * MIB, False)])
@@ -23,6 +27,52 @@ def test_only_a_stream_that_is_far_behind_is_ended(space: int, is_served: bool) 
     stream = calls.open(leases, KEEP_ALIVE)
     calls.message(stream, REQUEST)
     assert (calls.status(stream) is None) == is_served
+
+
+@pytest.mark.parametrize("is_in_flight", [False, True])
+@pytest.mark.parametrize("is_half_closed", [False, True])
+@pytest.mark.parametrize(
+    ("refused", "code"),
+    [
+        ([FORBIDDEN], Code.PERMISSION_DENIED),
+        ([FORBIDDEN, MALFORMED], Code.PERMISSION_DENIED),
+        ([MALFORMED, FORBIDDEN], Code.MALFORMED),
+    ],
+)
+def test_a_refusal_ends_its_stream_after_the_earlier_responses(
+    refused: list[int | bytes], code: Code, is_half_closed: bool, is_in_flight: bool
+) -> None:
+    leases = Leases(MemStore())
+    leases.write(LeaseGrant(FORBIDDEN, 60))
+    leases.write(Put(b"secret", lease=FORBIDDEN))
+    streams = leases.streams
+    streams.caller = AL
+    stream, other = (streams.open(leases.calls, KEEP_ALIVE) for _ in range(2))
+
+    def send(call: int, *requests: int | bytes) -> None:
+        for request in requests:
+            if isinstance(request, int):
+                request = pb.LeaseKeepAliveRequest(ID=request).SerializeToString()
+            streams.message(call, request)
+
+    def renewed(call: int) -> list[int]:
+        return [pb.LeaseKeepAliveResponse.FromString(body).ID for body in streams.take(call)]
+
+    send(stream, 1, 2)
+    leases.reader.refresh()
+    in_flight = leases.calls.take_requests(leases.reader, 1) if is_in_flight else []
+    send(stream, *refused, 3)
+    send(other, EMPTY)
+    leases.turn()
+    leases.turn()  # the first may only have gathered
+    send(stream, 4)
+    if is_half_closed:
+        streams.half_close(stream)
+    for _, payload in in_flight:
+        leases.calls.on_response(payload[:8] + bytes(8) + payload[8:])
+    leases.finish()
+    assert (renewed(stream), streams.status(stream)[0]) == ([1, 2], code.status[0])
+    assert (renewed(other), streams.status(other)) == ([EMPTY], None)
 
 
 def test_random_events_keep_the_invariants() -> None:
@@ -35,7 +85,7 @@ def test_random_events_keep_the_invariants() -> None:
         if len(streams) < 3:
             streams.append(calls.open(leases, KEEP_ALIVE))
         source.shuffle(streams)
-        match source.randrange(12):
+        match source.randrange(13):
             case 0:
                 calls.half_close(streams.pop())
             case 1:
@@ -47,6 +97,8 @@ def test_random_events_keep_the_invariants() -> None:
             case 4 | 5 if sent:
                 payload = sent.pop(0)
                 leases.on_response(payload[:8] + bytes(8) + payload[8:])  # the id is the TTL
+            case 6:
+                calls.message(streams.pop(), MALFORMED)
             case _:
                 calls.message(streams[0], REQUEST)
         leases.check()
