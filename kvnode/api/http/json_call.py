@@ -199,7 +199,7 @@ class JsonCall:
     def receive(self, may_block: bool) -> Steps[bytes | None]:
         """Return the next response, or None after the last. Raises Refused if the call failed.
 
-        may_block: the call may wait for ever, so it ends if the client half-closes.
+        may_block: the call may wait for ever, so it is cancelled if the client half-closes.
         """
         exchange = self.exchange
         exchange.charge(-COPIES * self.received_bytes)
@@ -215,7 +215,7 @@ class JsonCall:
                     raise Refused(Grpc(status), text)
                 return None
             if may_block and exchange.is_half_closed and self.requests is None:
-                return None
+                raise Refused(Grpc.CANCELLED, "context canceled")
             yield
         message = self.responses.popleft()
         self.received_bytes = len(message)

@@ -12,7 +12,7 @@ An error has the HTTP status of its gRPC code and the body `{"code": ..., "messa
 unknown path gets 404 with code 5, a method other than POST 501 with code 12, invalid JSON 400 with
 code 3, and an oversized body 413.
 
-A stream, and a call of BLOCKING_RPCS, is cancelled even if its client only half-closes.
+A call of BLOCKING_RPCS is cancelled with code 1, even if its client only half-closes.
 """
 
 from __future__ import annotations
@@ -41,8 +41,17 @@ from kvnode.api.rpc_table import RPCS, SERVICES, Rpc
 from kvnode.base import limits
 from kvnode.base.codes import Grpc
 
-BLOCKING_RPCS = ("Lock", "Campaign", "Authenticate", "Hash", "HashKV")
-"""The unary calls that may wait for ever."""
+BLOCKING_RPCS = (
+    "Lock",
+    "Campaign",
+    "Authenticate",
+    "Hash",
+    "HashKV",
+    "Watch",
+    "Observe",
+    "Snapshot",
+)
+"""The calls that may wait for ever after their last request."""
 
 _GROUPS = (
     ("kv", "etcdserverpb.KV", ""),
@@ -161,17 +170,17 @@ class JsonGateway:
         call.open_with(route.rpc.path, request)
         del request
         response = yield from call.receive(may_block=route.rpc.name in BLOCKING_RPCS)
-        if response is not None:
-            yield from call.respond(route.response, response)
+        yield from call.respond(route.response, response or b"")
 
     def _serve_stream(self, route: Route, call: JsonCall, line_end: bytes) -> Steps[None]:
         """Send one line per response. As in etcd, the headers are sent with the first line."""
         exchange = call.exchange
         suffix = b"}" + line_end
+        may_block = route.rpc.name in BLOCKING_RPCS
         try:
             call.open(route.rpc.path)
             call.forward(parse_stream(exchange, route.request, route.rpc.client_streams))
-            while (message := (yield from call.receive(may_block=True))) is not None:
+            while (message := (yield from call.receive(may_block))) is not None:
                 yield from call.write_message(route.response, message, b'{"result":', suffix)
                 del message  # the stream may be idle for long, and this is no longer charged
         except Refused as refused:

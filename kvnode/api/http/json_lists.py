@@ -76,8 +76,7 @@ class _Pass:
 
     def _receive(self) -> Steps[bytes]:
         message = yield from self.call.receive(may_block=True)
-        if message is None:  # the client has half-closed
-            raise Refused(Grpc.CANCELLED, "context canceled")
+        assert message is not None, "a RangeStream has ended without its last message"
         response = nested_message(message, _RANGE_RESPONSE_FIELD) or b""
         self.is_done = nested_message(response, _HEADER_FIELD) is not None
         if self.stamped is not None:

@@ -485,3 +485,24 @@ def test_truncated_body_is_an_error(servers: list[int]) -> None:
             for port in servers:
                 (status,) = answers(exchange(port, raw, half_close=True))
                 assert status.startswith("400"), (raw, port, status)
+
+
+def post_and_half_close(port: int, path: str, body: str) -> bytes:
+    head = f"POST /v3/{path} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n"
+    return exchange(port, (head + body).encode(), half_close=True)
+
+
+def test_keep_alives_are_answered_after_a_half_close(servers: list[int]) -> None:
+    """etcd either answers them, or cancels them with an error."""
+    lease = json.loads(ask(servers[0], "POST", "/v3/lease/grant", b'{"TTL": 60}')[2])["ID"]
+    raw = post_and_half_close(servers[0], "lease/keepalive", json.dumps({"ID": lease}) * 3)
+    assert answers(raw) == ["200"]
+    assert raw.count(b'"TTL":"60"') == 3
+
+
+def test_a_stream_that_a_half_close_cancels_ends_with_an_error(servers: list[int]) -> None:
+    for port in servers:
+        raw = post_and_half_close(port, "watch", '{"create_request": {"key": "YQ=="}}')
+        assert b'{"error":{"code":1,' in raw.replace(b" ", b""), (port, raw)
+    raw = post_and_half_close(servers[0], "maintenance/snapshot", "{}")
+    assert b'{"error":{"code":1,"message":"context canceled"}}' in raw
