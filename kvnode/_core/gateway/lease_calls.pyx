@@ -19,8 +19,8 @@ turn* is CLIENT_WORK units of CPU work (shared/work).
 
 Invariants:
 1. Each keep-alive gets one response, unless its stream is gone or ends with an error.
-2. A half-close or a refused request ends a stream after the responses to all earlier requests. As in
-   etcd, requests after a refused one renew nothing. Only a batch that is given up ends it at once.
+2. A half-close or a refused request ends a stream after the responses to all earlier requests. As
+   in etcd, those after a refused one renew nothing. Only a batch that is given up ends it at once.
 3. A batch is kept until it is answered, its deadline passes, or its callers have left. Resending it
    until then is safe, because it changes nothing but the expiry times of leases.
 4. At most `open_max` requests are held. A client that does not read its responses loses its stream.
