@@ -32,17 +32,11 @@ from kvnode.base.progress import Progress, no_progress
 from kvnode.base.wire import protos
 from kvnode.client.client import Client
 from kvnode.client.reads.snapshot_download import receive
-from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
+from kvnode.etcd_snapshot.database_file import open_scratch_file
 from kvnode.etcd_snapshot.meta_bucket import read_meta
 
 NO_KEY = b"\0"  # an unlikely key, read only for the response header
 _REPLACED = "the store was replaced or upgraded during its snapshot; try again"
-
-
-def source_of(file: BinaryIO) -> EtcdDatabaseFile:
-    """Opens the snapshot in a scratch file."""
-    file.flush()
-    return EtcdDatabaseFile(f"/proc/self/fd/{file.fileno()}")
 
 
 def scratch_for(archive: Archive) -> BinaryIO:
@@ -128,7 +122,7 @@ def download(
     # A partitioned member may be stale, so get the current revision with a linearizable read.
     now = client.range(NO_KEY).header
     receive(client.snapshot(), file, progress)
-    with closing(source_of(file)) as source:
+    with closing(open_scratch_file(file)) as source:
         if count_keys:
             source.file.report_to(progress)
             summary = source.summary()

@@ -11,6 +11,9 @@ from typing import Any, ClassVar
 
 from kvnode.base.errors import CallerError
 
+CLOSED = "the client is closed"
+"""The message for any use of a client after `close`."""
+
 _PLAIN_TYPES = str, bytes, bytearray, memoryview, int, float, list, tuple, dict, set, frozenset
 
 

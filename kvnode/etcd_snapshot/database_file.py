@@ -9,6 +9,7 @@ import hashlib
 import os
 import stat
 from pathlib import Path
+from typing import BinaryIO
 
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.etcd_files.summary import summarize
@@ -96,3 +97,9 @@ class EtcdDatabaseFile:
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
+
+
+def open_scratch_file(file: BinaryIO) -> EtcdDatabaseFile:
+    """Opens the snapshot in an open file that has no name."""
+    file.flush()
+    return EtcdDatabaseFile(f"/proc/self/fd/{file.fileno()}")

@@ -36,7 +36,6 @@ from kvnode.base.system.repeats import Repeats
 from kvnode.storage.disk.files import read_checked, remove_durably, write_checked
 from kvnode.storage.flush_position import FLUSHED, FlushPosition, read_flushed
 from kvnode.storage.lmdb_series import refuse_other_series
-from kvnode.storage.snapshot.file_format import generation_name
 
 log = logging.getLogger("storage")
 _repeats = Repeats()
@@ -57,6 +56,11 @@ FIRST_GENERATION = 1
 def folder_of(root: Path, generation: int) -> Path:
     """Returns the folder of a generation."""
     return root / f"{generation:08d}"
+
+
+def generation_name(index: int, term: int) -> str:
+    """Returns the name of a snapshot, in its WAL record and in the receiver's folder."""
+    return f"{index}-{term}"
 
 
 def incoming_folder(root: Path, index: int, term: int) -> Path:

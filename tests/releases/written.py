@@ -48,6 +48,7 @@ from kvnode.server.bootstrap.start_files import StartFiles
 from kvnode.server.consensus.safeguards.alarms import alarm_batch
 from kvnode.server.process import NodeLayout
 from kvnode.state.members import MemberTable
+from kvnode.storage.layout import generation_name
 from kvnode.storage.quarantine import write_quarantine
 from kvnode.storage.snapshot import file_format
 from kvnode.storage.store import open_for_write
@@ -233,7 +234,7 @@ def _log_and_snapshot() -> Iterator[Sample]:
         configuration_index=9,
         snapshot_index=10,
         snapshot_term=11,
-        generation=file_format.generation_name(10, 11),
+        generation=generation_name(10, 11),
     )
     yield Sample("segment name", segment.path.encode(), log_state.VERSION)
     yield Sample("segment head", log_state.encode_head(segment, state, 12, 13), log_state.VERSION)

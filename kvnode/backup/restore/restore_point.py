@@ -26,10 +26,9 @@ from kvnode.backup.files.changes import Changes
 from kvnode.backup.files.records import Outage
 from kvnode.backup.restore.lineages import Lineage, Lineages
 from kvnode.backup.restore.recovery_windows import RecoveryWindow, time_text
-from kvnode.backup.snapshot_backup import source_of
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.files.folders import scratch
-from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
+from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile, open_scratch_file
 
 
 @dataclass
@@ -68,7 +67,7 @@ class RestorePoint:
                     for part in archive.read(self.snapshot):
                         file.write(part)
                         progress("downloading", file.tell(), self.snapshot.bytes)
-                    return source_of(file)
+                    return open_scratch_file(file)
             except CorruptionError as error:
                 if not self.older:
                     raise

@@ -32,7 +32,7 @@ from kvnode.base.errors import CallerError, UncertainError
 from kvnode.client.concurrency import threads
 from kvnode.client.concurrency.futures import OnLoop
 from kvnode.client.concurrency.threads import Job
-from kvnode.client.links.link import CLOSED
+from kvnode.client.misuse import CLOSED
 
 WAIT_STEP_SECONDS = 0.25
 """A signal that arrives just before a wait does not end it. Its handler runs after this long."""

@@ -34,6 +34,7 @@ from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.credentials import TOKEN_REFUSED, Login
 from kvnode.client.endpoints import Endpoint, port_advice
 from kvnode.client.links.addresses import Addresses
+from kvnode.client.misuse import CLOSED
 from kvnode.client.results import decode
 
 OUTAGE_WARNINGS = Backoff(60.0, inf)
@@ -52,7 +53,6 @@ TOKENS_MAX = 3
 NO_BACKOFF = -inf
 """The backoff deadline when no backoff is in effect."""
 IN_DOUBT = "the request may have been executed"
-CLOSED = "the client is closed"
 
 
 class ConnectionLost(PeerError):

@@ -36,7 +36,6 @@ from kvnode.client.concurrency.futures import NEVER, EarliestTimer
 from kvnode.client.credentials import TOKEN_REFUSED, CredentialCache, Credentials, Login
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.links.link import (
-    CLOSED,
     NO_BACKOFF,
     RATE_LIMITED_SECONDS,
     ConnectionLost,
@@ -56,6 +55,7 @@ from kvnode.client.links.native_requests import (
 from kvnode.client.links.native_session import NO_SEQUENCE, NO_SESSION
 from kvnode.client.links.native_states import Departure, LinkEvent, LinkState, Phase
 from kvnode.client.links.native_stream import NativeStream
+from kvnode.client.misuse import CLOSED
 from kvnode.net import native
 
 BURST_REQUESTS = 256

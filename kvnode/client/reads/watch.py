@@ -43,8 +43,9 @@ from kvnode.base.wire import protos
 from kvnode.client.arguments import public
 from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.concurrency.resource import AsyncResource
-from kvnode.client.links.link import CLOSED, ConnectionLost, Link, Stream
+from kvnode.client.links.link import ConnectionLost, Link, Stream
 from kvnode.client.messages import range_request
+from kvnode.client.misuse import CLOSED
 from kvnode.client.reads.revision_lookup import first_revision
 from kvnode.client.results import Event, Header, RangeResult, WatchHead, WatchResult
 

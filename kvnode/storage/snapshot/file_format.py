@@ -59,11 +59,6 @@ class SnapshotTail(NamedTuple):
         return body + crc32c(body).to_bytes(_CRC_BYTES, "little")
 
 
-def generation_name(index: int, term: int) -> str:
-    """Returns the name used in the WAL's snapshot record and for the receiver's folder."""
-    return f"{index}-{term}"
-
-
 def decode_tail(data: bytes) -> SnapshotTail:
     """Decodes a tail. Errors: DecodeError if it is corrupt or not a tail."""
     if len(data) != TAIL_BYTES or data[: len(MAGIC)] != MAGIC:

@@ -103,7 +103,7 @@ class Simulation(selectors.DefaultSelector):
         patch.setattr(snapshot_backup, "report", lambda *_: None)
         patch.setattr(snapshot_backup, "scratch", lambda _: io.BytesIO())
         patch.setattr(restore_point, "scratch", lambda _: io.BytesIO())
-        patch.setattr(restore_point, "source_of", io.BytesIO.getvalue)
+        patch.setattr(restore_point, "open_scratch_file", io.BytesIO.getvalue)
 
     @property
     def own_ms(self) -> int:

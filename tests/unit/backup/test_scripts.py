@@ -157,7 +157,7 @@ class Script:
             if at.isdecimal()
             else choose(self.archive, name, time_ms=ms(at))
         )
-        with patch.object(restore_point, "source_of"):
+        with patch.object(restore_point, "open_scratch_file"):
             point.download(self.archive, "")
         replayed = [event.kv.mod_revision for batch in point.changes() for event in batch.events()]
         assert replayed == list(range(point.snapshot.revision + 1, point.revision + 1))

@@ -29,7 +29,14 @@ from kvnode.server.process import EXIT_AGAIN, NodeLayout, ProcessContext
 from kvnode.server.supervisor.supervisor import Supervisor
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.flush_position import read_flushed, seal
-from kvnode.storage.layout import INCOMING, RECEIVED, current_generation, folder_of, generations
+from kvnode.storage.layout import (
+    INCOMING,
+    RECEIVED,
+    current_generation,
+    folder_of,
+    generation_name,
+    generations,
+)
 from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.quarantine import (
     QUARANTINE_FILE,
@@ -38,7 +45,6 @@ from kvnode.storage.quarantine import (
     repair,
     write_quarantine,
 )
-from kvnode.storage.snapshot.file_format import generation_name
 from kvnode.storage.store import map_bytes, open_for_write
 from tests.ext.memory_store import MemStore
 

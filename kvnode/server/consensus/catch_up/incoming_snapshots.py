@@ -43,7 +43,7 @@ from kvnode.server.consensus.catch_up.snapshot_transfer import (
 )
 from kvnode.server.consensus.catch_up.transfer_meters import TransferMeters
 from kvnode.server.consensus.member_links import MemberLinks, decoding
-from kvnode.storage.snapshot.file_format import generation_name
+from kvnode.storage.layout import generation_name
 from kvnode.storage.snapshot.receive import (
     ChunkWritten,
     FileCompleted,
