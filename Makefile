@@ -74,7 +74,8 @@ test-fresh: setup ## `make run` and `make test` on a bare Debian; needs root
 test-arm64: export KVNODE_TEST_ARM64 := $(CURDIR)/build/arm64/source
 test-arm64: setup ## the core and a mixed-architecture cluster, under qemu
 	@bash tools/build_arm64.sh
-	@cd "$$KVNODE_TEST_ARM64" && $(PY) -m pytest -n $$(nproc) $(QUICK) tests/unit/core
+	@cd "$$KVNODE_TEST_ARM64" && $(PY) -m pytest -n $$(nproc) $(QUICK) \
+	  tests/unit/core tests/unit/net tests/unit/server/gateway
 	@$(PY) -m pytest --no-skips tests/cluster/versions/test_two_processors.py
 
 # The report is printed even if a test fails. coverage can't see into compiled modules.

@@ -36,7 +36,7 @@ class BuildInputs:
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        self.headers = {path.name: path for path in root.glob("kvnode/_core/*/*.h")}
+        self.headers = {path.name: path for path in root.glob("kvnode/**/*.h")}
         self._named_by: dict[Path, set[Path]] = {}
 
     def symbol(self, *sources: Path) -> str:

@@ -52,10 +52,10 @@ OUTSIDE_ALLOWED: dict[str, set[str]] = {
     "base/system/clock.py": {"time"},
     "base/connections/ports.py": {"socket"},
     "base/system/process_usage.py": {"time"},
-    "_core/gateway/native_connections.pyx": {"asyncio"},
-    "_core/net/event_loop.pyx": {"select"},
-    "_core/net/tls_transport.pyx": {"asyncio"},
-    "_core/shared/stack_dumps.pyx": {"threading"},
+    "server/gateway/native/native_connections.pyx": {"asyncio"},
+    "net/event_loop.pyx": {"select"},
+    "net/tls/tls_transport.pyx": {"asyncio"},
+    "server/stack_dumps.pyx": {"threading"},
 }
 # The folders of _core. Each imports only from the rows after its own, and from base.
 CORE_ORDER = (

@@ -13,7 +13,6 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
 from bench.costs.shapes import END, LEASE, NAME, START
-from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import Kind
 from kvnode.base.limits import (
     MIB,
@@ -23,6 +22,7 @@ from kvnode.base.limits import (
 )
 from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 
 KINDS = {kind.request.rpc: kind for kind in Kind if kind.request.rpc}
 BYTES_MAX = {

@@ -19,12 +19,12 @@ from bench.costs import generation, shapes
 from bench.costs.generation import KINDS, Request
 from bench.costs.measured_node import MeasuredNode, anonymous_bytes
 from bench.costs.senders import SENDERS, connect_native, protocols_of
-from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import NEEDS, Code, Kind, Need
 from kvnode.base.limits import MIB
 from kvnode.net import native
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.support.clients import users
 
 # A case is cut off after this much CPU time of the node. Its later turns would be like the first.

@@ -18,13 +18,13 @@ import hpack
 import zmq.asyncio
 
 from bench.costs.generation import KINDS, Request, message_of
-from kvnode._core.web import json_encoder
-from kvnode._core.web.json_schema import table_of
-from kvnode.api.http.json_gateway import PATHS
-from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import Code, Grpc
 from kvnode.base.limits import MIB
 from kvnode.net import native
+from kvnode.server.gateway.handlers.rpc_table import RPCS
+from kvnode.server.gateway.http import json_encoder
+from kvnode.server.gateway.http.json_gateway import PATHS
+from kvnode.server.gateway.http.json_schema import table_of
 from tests.support.servers.node import Node
 
 JSON_PATHS = {rpc: path for path, rpc in PATHS.items()}

@@ -16,7 +16,6 @@ from contextlib import closing
 from functools import partial
 from typing import BinaryIO
 
-from kvnode._core.etcd_files.summary import newest_revision
 from kvnode.backup.files.archive import Archive, Backup, new_backup_name
 from kvnode.backup.files.changes import ChangeFile, mark_path
 from kvnode.backup.files.records import Origin, SyncPoint, write_record
@@ -34,6 +33,7 @@ from kvnode.client.client import Client
 from kvnode.client.reads.snapshot_download import receive
 from kvnode.etcd_snapshot.database_file import open_scratch_file
 from kvnode.etcd_snapshot.meta_bucket import read_meta
+from kvnode.etcd_snapshot.summary import newest_revision
 
 NO_KEY = b"\0"  # an unlikely key, read only for the response header
 _REPLACED = "the store was replaced or upgraded during its snapshot; try again"

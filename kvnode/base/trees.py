@@ -48,7 +48,7 @@ class TreeInfo(NamedTuple):
     """Its position in Maintenance.Hash, from 1 on, or 0 if that leaves it out. Even an empty tree
     changes the result, so members of two versions agree only if they hash the same trees."""
     bucket: bytes = b""
-    """The bucket of a snapshot file that _core/etcd_files converts it to and from. An import
+    """The bucket of a snapshot file that etcd_files converts it to and from. An import
     rebuilds the indexes, and finds a lease's owner in the lease. etcd_files/buckets spreads the
     small trees meta and auth over several buckets."""
 

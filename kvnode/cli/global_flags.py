@@ -313,7 +313,7 @@ def ask_for_missing_password(args: Args) -> None:
 
 def acting_user(args: Args) -> str:
     """Returns the user of the login, the token or the certificate, or "" if that is unknown."""
-    from kvnode.client.reads.readable_keys import user_name
+    from kvnode.client.browsing.readable_keys import user_name
 
     name, _ = login(args)
     return name or user_name(setting(args, "auth_jwt_token", ""), setting(args, "cert", ""))

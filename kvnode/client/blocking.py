@@ -15,10 +15,9 @@ from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any, Literal, NoReturn, Self, SupportsInt
 
-from kvnode._core.client.forks import current_process
 from kvnode.client.arguments import public
+from kvnode.client.concurrency.forks import current_process
 from kvnode.client.concurrency.loop_thread import BackgroundLoop
-from kvnode.client.concurrency.resource import AsyncResource, ClientPart
 from kvnode.client.concurrency.threads import job_starter
 from kvnode.client.messages import Condition, Data
 from kvnode.client.misuse import EndlessIterator, WithoutTruth
@@ -28,6 +27,7 @@ from kvnode.client.recipes.lock import AsyncElection, AsyncLeadership, AsyncLock
 from kvnode.client.recipes.mirror import AsyncMirror, MirrorView
 from kvnode.client.recipes.registration import AsyncRegistration
 from kvnode.client.recipes.transaction import AsyncTransaction
+from kvnode.client.resource import AsyncResource, ClientPart
 from kvnode.client.results import Event, KeyValue
 from kvnode.client.shared_docstrings import same_help
 

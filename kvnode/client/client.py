@@ -15,11 +15,11 @@ from functools import cache, partial, wraps
 from inspect import get_annotations, signature
 from typing import TYPE_CHECKING
 
-from kvnode._core.client.forks import current_process
 from kvnode.base.errors import CallerError
 from kvnode.base.progress import Progress, no_progress
 from kvnode.client.arguments import argument_checker, public
 from kvnode.client.async_client import TIMEOUT_SECONDS, AsyncClient
+from kvnode.client.concurrency.forks import current_process
 from kvnode.client.concurrency.loop_thread import BackgroundLoop
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.operations.split_batch import write_pairs

@@ -11,10 +11,10 @@ import sys
 from collections import ChainMap
 from typing import Any, ClassVar, Self, dataclass_transform
 
-from kvnode._core.codec.results import KINDS, ResultDecoder
 from kvnode.base.text.short_repr import fields_repr
 from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.client.misuse import refuse_plain_value
+from kvnode.client.result_codec import KINDS, ResultDecoder
 
 
 class _Slots(type):

@@ -14,9 +14,9 @@ from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Code
 from kvnode.base.errors import CompactedError, RequestError, UnavailableError
 from kvnode.base.text.key_names import name_of
+from kvnode.client.browsing.readable_keys import EVERYTHING, KeySpan, granted_spans, within
 from kvnode.client.client import Client
 from kvnode.client.messages import as_folder, prefix_range
-from kvnode.client.reads.readable_keys import EVERYTHING, KeySpan, granted_spans, within
 
 Json = dict[str, Any]
 PROBE_SECONDS = 3.0

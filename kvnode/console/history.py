@@ -19,9 +19,9 @@ from kvnode.base.errors import CallerError, RequestError
 from kvnode.base.limits import CONSOLE_PAGE_ENTRIES, TXN_OPS_DEFAULT
 from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.key_names import Key, name_of
+from kvnode.client.browsing.readable_keys import EVERYTHING, KeySpan
 from kvnode.client.client import Client
 from kvnode.client.messages import as_folder, prefix_range
-from kvnode.client.reads.readable_keys import EVERYTHING, KeySpan
 from kvnode.console.access import Access, Json, maybe_unchanged
 from kvnode.console.changed_keys import describe_changes, describe_summary, keys_of_revision
 from kvnode.console.keys import describe_stamp

@@ -15,10 +15,10 @@ from itertools import groupby, islice
 
 from kvnode.base import limits
 from kvnode.base.text.key_names import Key, key_of, name_of
+from kvnode.client.browsing.folders import FolderEntry, folder_entries
+from kvnode.client.browsing.readable_keys import KeySpan
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
-from kvnode.client.reads.folders import FolderEntry, folder_entries
-from kvnode.client.reads.readable_keys import KeySpan
 from kvnode.client.results import KeyValue, RangeResult, Stamp
 from kvnode.console import text_checks
 from kvnode.console.access import Access, Json, maybe_unchanged

@@ -29,8 +29,8 @@ from kvnode.base.limits import (
 )
 from kvnode.base.text.key_names import name_of
 from kvnode.base.text.sizes import format_size
+from kvnode.client.browsing.readable_keys import KeySpan
 from kvnode.client.client import Client
-from kvnode.client.reads.readable_keys import KeySpan
 from kvnode.client.results import KeyValue
 from kvnode.console.access import Access, Json
 from kvnode.pipeline.store_reader import StoreReader

@@ -1,6 +1,6 @@
 """Converts between etcd's small buckets and the store's small trees.
 
-This covers all state except keys, leases and sessions, which `_core/etcd_files` converts.
+This covers all state except keys, leases and sessions, which `importer` and `exporter` convert.
 `small_buckets` exports from a store, and `fill_store` imports from a file.
 
     meta             see etcd_snapshot/meta_bucket
@@ -41,9 +41,6 @@ from kvnode._core.auth.records import (
     number_key,
     split_key,
 )
-from kvnode._core.etcd_files.bolt_reader import BoltReader
-from kvnode._core.etcd_files.history_filter import HistoryFilter
-from kvnode._core.etcd_files.importer import Importer
 from kvnode._core.mvcc.meta_values import (
     applied_position,
     last_compaction,
@@ -64,7 +61,10 @@ from kvnode.base.files.folders import scratch
 from kvnode.base.limits import NAME_BYTES_MAX, RESTORED_COUNTER_MAX
 from kvnode.base.trees import TREE_AUTH, TREE_META
 from kvnode.base.versions import FORMAT_INDEX_CHECKSUMS
+from kvnode.etcd_files.history_filter import HistoryFilter
+from kvnode.etcd_files.importer import Importer
 from kvnode.etcd_files.without_history import ArchivedEvents, LiveChanges
+from kvnode.etcd_snapshot.bolt_reader import BoltReader
 from kvnode.etcd_snapshot.meta_bucket import encode_meta, read_meta
 from kvnode.net.members import Member, decode_members, decode_table
 from kvnode.proto import auth_pb2 as authpb

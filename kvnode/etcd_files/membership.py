@@ -28,11 +28,11 @@ from pathlib import Path
 from typing import Any
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.wire.protobuf_wire import MessageType, NamedFields
 from kvnode.etcd_files.buckets import decode_member, read_members
 from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE, ENTRY_NORMAL, EtcdEntry, read_log, read_message
+from kvnode.etcd_snapshot.bolt_reader import BoltReader
 from kvnode.etcd_snapshot.meta_bucket import read_roles
 from kvnode.net.members import Member
 from kvnode.state.members import MemberTable

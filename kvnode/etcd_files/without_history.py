@@ -19,8 +19,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import BinaryIO, NamedTuple, Protocol
 
-from kvnode._core.etcd_files.history_filter import HistoryFilter
 from kvnode.base.limits import MIB
+from kvnode.etcd_files.history_filter import HistoryFilter
 
 SPARE_BYTES = 4 * MIB
 

@@ -11,13 +11,13 @@ import stat
 from pathlib import Path
 from typing import BinaryIO
 
-from kvnode._core.etcd_files.bolt_reader import BoltReader
-from kvnode._core.etcd_files.summary import summarize
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.files.folders import scratch
 from kvnode.base.limits import MIB
 from kvnode.base.progress import Progress, no_progress
+from kvnode.etcd_snapshot.bolt_reader import BoltReader
 from kvnode.etcd_snapshot.meta_bucket import read_meta
+from kvnode.etcd_snapshot.summary import summarize
 
 _DIGEST_BYTES = 32
 _SECTOR_BYTES = 512  # a database's size is a multiple, so a remainder of 32 is the checksum

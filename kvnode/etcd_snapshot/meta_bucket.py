@@ -12,10 +12,10 @@ import json
 from dataclasses import dataclass
 
 from kvnode._core.codec.bucket_keys import name_of_revision, revision_of_name
-from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
 from kvnode.base.versions import ETCD_STORAGE_VERSION, FORMAT_FIRST, require_readable
+from kvnode.etcd_snapshot.bolt_reader import BoltReader
 
 FORMAT_KEY = b"kvnodeFormat"  # in the bucket meta, unless it is the first; etcd ignores it
 _NEWEST = tuple(map(int, ETCD_STORAGE_VERSION.split(".")[:2]))

@@ -19,14 +19,14 @@ from functools import cache
 
 import zmq
 
-from kvnode._core.client.grpc_calls import GrpcCalls
-from kvnode._core.loadgen.native_calls import NativeCalls
-from kvnode._core.loadgen.send_loop import PolledConnection
 from kvnode.base.connections.ports import decode_zone
 from kvnode.base.errors import DecodeError, SettingError
 from kvnode.base.wire.protocol import VERSION, Opcode
+from kvnode.client.links.grpc_calls import GrpcCalls
 from kvnode.client.links.grpc_channel import describe_failure
 from kvnode.client.links.native_curve import PROOF_REQUEST, check_proof, use_curve
+from kvnode.loadgen.sending.native_calls import NativeCalls
+from kvnode.loadgen.sending.send_loop import PolledConnection
 from kvnode.loadgen.target import CLIENT_NAME, Target
 from kvnode.net import native
 

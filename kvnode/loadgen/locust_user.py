@@ -24,11 +24,11 @@ from locust.env import Environment
 from locust.exception import StopUser
 from locust.runners import MasterRunner, WorkerRunner
 
-from kvnode._core.loadgen.tally import UNANSWERED
 from kvnode.base.errors import KvnodeError
 from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.prefix_sandbox import PARENT_PREFIX, PrefixSandbox
 from kvnode.loadgen.recorder import Errors, Recorder
+from kvnode.loadgen.sending.tally import UNANSWERED
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, read_workload
 

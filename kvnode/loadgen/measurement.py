@@ -21,12 +21,6 @@ from contextlib import suppress
 import numpy as np
 from msgspec.structs import replace
 
-from kvnode._core.loadgen.history import History
-from kvnode._core.loadgen.key_set import KeySet
-from kvnode._core.loadgen.requests import RequestTemplate, overhead_bytes
-from kvnode._core.loadgen.send_loop import SendLoop, clock_ns
-from kvnode._core.loadgen.tally import Tally
-from kvnode._core.loadgen.watch_stream import LoadWatchStream
 from kvnode.base.codes import STATUS
 from kvnode.base.errors import KvnodeError
 from kvnode.base.limits import MIB
@@ -36,6 +30,12 @@ from kvnode.loadgen.quota import QUOTA_PART, UNLIMITED_BYTES, QuotaShare
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.request_plans import sources
 from kvnode.loadgen.results import CLIENTS_LIMIT, INTERRUPTED, Case, Figures, Measurement
+from kvnode.loadgen.sending.history import History
+from kvnode.loadgen.sending.key_set import KeySet
+from kvnode.loadgen.sending.requests import RequestTemplate, overhead_bytes
+from kvnode.loadgen.sending.send_loop import SendLoop, clock_ns
+from kvnode.loadgen.sending.tally import Tally
+from kvnode.loadgen.sending.watch_stream import LoadWatchStream
 from kvnode.loadgen.servers import ServerMetrics
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload

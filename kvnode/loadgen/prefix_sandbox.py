@@ -29,12 +29,6 @@ from typing import Self
 
 from msgspec.structs import replace
 
-from kvnode._core.loadgen.history import History
-from kvnode._core.loadgen.key_set import KeySet
-from kvnode._core.loadgen.requests import LEASE_SECONDS, overhead_bytes
-from kvnode._core.loadgen.send_loop import clock_ns
-from kvnode._core.loadgen.tally import WRONG
-from kvnode._core.loadgen.watch_stream import INCOMPLETE
 from kvnode.base.codes import AMBIGUOUS, RETRYABLE, Code, Kind
 from kvnode.base.errors import CallerError, KvnodeError, PeerError, RequestError, SettingError
 from kvnode.base.limits import MIB
@@ -44,6 +38,12 @@ from kvnode.loadgen.connections import reserve_descriptors
 from kvnode.loadgen.measurement import LoadDriver, Observer
 from kvnode.loadgen.quota import COMMIT_SECONDS, QUOTA_PART, QuotaError, QuotaShare
 from kvnode.loadgen.results import ALL, Measurement
+from kvnode.loadgen.sending.history import History
+from kvnode.loadgen.sending.key_set import KeySet
+from kvnode.loadgen.sending.requests import LEASE_SECONDS, overhead_bytes
+from kvnode.loadgen.sending.send_loop import clock_ns
+from kvnode.loadgen.sending.tally import WRONG
+from kvnode.loadgen.sending.watch_stream import INCOMPLETE
 from kvnode.loadgen.servers import ServerMetrics, describe_cluster, list_members
 from kvnode.loadgen.target import Target, check_endpoints
 from kvnode.loadgen.workload import KeyShape, Workload, WorkloadOperation

@@ -14,8 +14,8 @@ from itertools import compress
 
 import numpy as np
 
-from kvnode._core.loadgen.tally import SAMPLE
 from kvnode.loadgen.results import ALL, LATENCY_US_MAX, Figures, Point, combine, new_histogram
+from kvnode.loadgen.sending.tally import SAMPLE
 from kvnode.loadgen.workload import WATCH, Workload
 
 POINTS_MAX = 2000

@@ -14,7 +14,7 @@ from math import ceil
 
 import numpy as np
 
-from kvnode._core.loadgen.send_loop import RequestSource
+from kvnode.loadgen.sending.send_loop import RequestSource
 from kvnode.loadgen.workload import Workload, WorkloadOperation
 
 PLAN_REQUESTS = 2048

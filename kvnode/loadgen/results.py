@@ -23,8 +23,8 @@ from hdrh.histogram import HdrHistogram
 from msgspec import Meta, Struct, field
 
 from kvnode import __version__
-from kvnode._core.loadgen.tally import WRONG
 from kvnode.base.errors import ConfigError, require_format
+from kvnode.loadgen.sending.tally import WRONG
 from kvnode.loadgen.workload import Count, Workload
 
 FORMAT = 2

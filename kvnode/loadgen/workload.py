@@ -20,11 +20,11 @@ import msgspec
 import yaml
 from msgspec import Meta, Struct
 
-from kvnode._core.loadgen.requests import KINDS
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import MIB
 from kvnode.base.text.durations import parse_duration
 from kvnode.config.option_parsers import parse_size
+from kvnode.loadgen.sending.requests import KINDS
 
 BUILT_IN = {path.stem: path for path in sorted(Path(__file__).parent.glob("workloads/*.yaml"))}
 # The names of the watchers' events and progress requests among the operations of a result.

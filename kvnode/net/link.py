@@ -27,7 +27,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from kvnode._core.net.process_links import GONE, LinkMessage, Peer
+from kvnode.net.process_links import GONE, LinkMessage, Peer
 
 __all__ = ["GONE", "Endpoint", "LinkMessage", "Peer"]
 

@@ -2,7 +2,7 @@
 
 Each message is one ZeroMQ frame. base/wire/protocol.py defines the layouts and
 docs/reference/protocol.md specifies them. The gateway's side is compiled
-(`_core/gateway/native_requests` and `native_connections`).
+(`server/gateway/native/native_requests` and `native_connections`).
 
 A *session* numbers a client's writes by their *sequence*, so that a resent write is executed once.
 `lowest_open` is the lowest sequence whose response the client has not seen. The *credit* limits the

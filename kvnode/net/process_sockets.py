@@ -1,7 +1,7 @@
 """The ZeroMQ sockets between the processes of a node. They implement `net/link.Endpoint`.
 
 Consensus and the applier each bind a ROUTER over ipc://, and the processes that use them connect a
-DEALER. _core/net/process_links does the work per frame.
+DEALER. net/process_links does the work per frame.
 
     RUN/consensus.4711              the socket of the consensus process with pid 4711
     RUN/consensus -> consensus.4711 created once it listens
@@ -37,12 +37,12 @@ from pathlib import Path
 
 import zmq
 
-from kvnode._core.net.process_links import GONE, LinkMessage, Peer, ProcessLinks
-from kvnode._core.net.zmq_io import SocketIO
 from kvnode.base.limits import MIB
 from kvnode.base.system.system_calls import pidfd_open
-from kvnode.net.router import binding
-from kvnode.net.zmq_library import functions
+from kvnode.net.process_links import GONE, LinkMessage, Peer, ProcessLinks
+from kvnode.net.zeromq.router import binding
+from kvnode.net.zeromq.zmq_io import SocketIO
+from kvnode.net.zeromq.zmq_library import functions
 
 log = logging.getLogger("links")
 

@@ -1,7 +1,7 @@
 """The event loop of consensus and the applier: descriptors, timers and idle work.
 
 Each turn makes one `epoll_wait`, runs the callbacks of ready descriptors and due timers, and then
-the `at_end` callbacks. _core/net/event_loop implements this. It doesn't use asyncio, because a
+the `at_end` callbacks. net/event_loop implements this. It doesn't use asyncio, because a
 single put passes through two of these loops and every wake-up adds to its latency.
 
 Invariants:
@@ -17,7 +17,7 @@ import signal
 import socket
 from collections.abc import Callable
 
-from kvnode._core.net.event_loop import EventLoop
+from kvnode.net.event_loop import EventLoop
 
 Callback = Callable[[], None]
 

@@ -9,9 +9,10 @@ from typing import NamedTuple
 
 import setproctitle
 
-from kvnode._core.shared import meters, metrics, stack_dumps, work
+from kvnode._core.shared import meters, metrics, work
 from kvnode.base import failpoint
 from kvnode.config.node_config import Config
+from kvnode.server import stack_dumps
 from kvnode.server.heartbeats import Heartbeats
 from kvnode.storage.memtable_registry import MemtableRegistry
 

@@ -1,6 +1,6 @@
 """Automatic compaction: decides when to compact and up to which revision.
 
-This module does no I/O. server/gateway/maintenance/auto_compaction passes in the time (seconds of a
+This module does no I/O. server/gateway/auto_compaction passes in the time (seconds of a
 monotonic clock) and the current revision, and proposes the compaction.
 
 Periodic mode keeps a period P. It samples the revision every min(P, 1 h) / 10 and compacts to the

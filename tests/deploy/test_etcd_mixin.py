@@ -21,9 +21,9 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvnode._core.shared.metrics import TABLE
-from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import Grpc
 from kvnode.base.limits import MIB
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.deploy.kubernetes import run
 from tests.deploy.prometheus import Prometheus, scraping, static_job
 from tests.support.clients.http_requests import ask

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from kvnode.api.rpc_table import RPCS
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.differential.final_checks import check_data
 from tests.differential.responses import blank
 from tests.support.clients.users import FLAGS, E, Server

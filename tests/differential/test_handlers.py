@@ -13,11 +13,11 @@ from typing import Any
 import grpc
 import pytest
 
-from kvnode.api.rpc_table import RPCS, SERVICES
 from kvnode.proto import health_pb2, kv_pb2
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto import v3election_pb2 as electionpb
 from kvnode.proto import v3lock_pb2 as lockpb
+from kvnode.server.gateway.handlers.rpc_table import RPCS, SERVICES
 from tests.differential.responses import blank
 from tests.support.clients.watch_stream import open_channel
 from tests.support.servers.client_tls import ClientTls

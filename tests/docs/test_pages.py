@@ -19,8 +19,6 @@ from pathspec import GitIgnoreSpec
 
 import kvnode
 from kvnode._core.shared.metrics import TABLE
-from kvnode.api.http.application import Application
-from kvnode.api.rpc_table import SERVICES
 from kvnode.base.limits import MIB
 from kvnode.cli.catalog import COMMANDS
 from kvnode.config.etcd_flags import INERT, REFUSED
@@ -29,6 +27,8 @@ from kvnode.config.memory_plan import GatewayBudget
 from kvnode.config.node_config import Config
 from kvnode.config.option_parsers import parse_list
 from kvnode.config.options import OPTIONS
+from kvnode.server.gateway.handlers.rpc_table import SERVICES
+from kvnode.server.gateway.http.application import Application
 from tests.support.checkers import tables
 from tests.support.checkers.tables import table
 from tests.support.paths import ROOT

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Iterator
 import pytest
 
 from kvnode._core.codec.messages import decode_fields
-from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import AMBIGUOUS, REQUESTS, RETRYABLE, STATUS, Code, Kind
 from kvnode.base.wire import protocol, protos
 from kvnode.base.wire.protobuf_wire import encode_fields
@@ -16,6 +15,7 @@ from kvnode.conformance.frames import spaced
 from kvnode.net import native
 from kvnode.net.native import Hello, HelloOk
 from kvnode.proto import kv_pb2, rpc_pb2
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.oracle import native as node
 from tests.oracle.native import Request
 from tests.support.checkers import tables

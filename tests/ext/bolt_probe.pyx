@@ -1,7 +1,7 @@
 """Lets tests write a bbolt file with any content."""
 
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.etcd_files.bolt_writer cimport BoltWriter
+from kvnode.etcd_files.bolt_writer cimport BoltWriter
 
 
 def build(dict buckets not None):

@@ -21,12 +21,13 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport fields_of, put_message_field
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
-from kvnode._core.codec cimport envelope, lease_messages, watch_messages
+from kvnode._core.codec cimport envelope, lease_messages
 from kvnode._core.codec.field_numbers cimport TAG_RANGE_RESPONSE_KVS
-from kvnode._core.codec.request_checks cimport RequestShape, inspect_request
 from kvnode._core.codec.kv_messages cimport *
-from kvnode._core.codec.watch_messages cimport WatchHead
+from kvnode._core.codec.request_checks cimport RequestShape, inspect_request
 from kvnode._core.shared.codes cimport *
+from kvnode.server.gateway.watches cimport watch_messages
+from kvnode.server.gateway.watches.watch_messages cimport WatchHead
 
 from kvnode.base.errors import DecodeError
 

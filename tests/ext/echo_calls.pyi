@@ -1,4 +1,4 @@
-from kvnode._core.http2.calls import CallTransport, MethodHandler
+from kvnode.server.gateway.grpc.calls import CallTransport, MethodHandler
 
 ECHO: int
 CHAT: int

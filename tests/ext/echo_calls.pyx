@@ -13,7 +13,7 @@ from libc.stdint cimport int64_t, uint8_t
 from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport kv_put_bytes
-from kvnode._core.http2.calls cimport (
+from kvnode.server.gateway.grpc.calls cimport (
     CallHandle,
     CallTransport,
     MethodHandler,

@@ -2,8 +2,8 @@
 """Lets tests use the watch hub's index on its own."""
 
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.watch.watch_structs cimport FROM_KEY, SINGLE_KEY, KEY_RANGE, Interest
-from kvnode._core.watch.watch_index cimport InterestIndex
+from kvnode.server.gateway.watches.watch_index cimport InterestIndex
+from kvnode.server.gateway.watches.watch_structs cimport FROM_KEY, SINGLE_KEY, KEY_RANGE, Interest
 
 
 cdef class InterestSet:

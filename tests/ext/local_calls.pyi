@@ -1,6 +1,6 @@
 from typing import Final
 
-from kvnode._core.http2.calls import CallTransport, MethodHandler
+from kvnode.server.gateway.grpc.calls import CallTransport, MethodHandler
 
 class Stream:
     status: Final[tuple[int, str] | None]

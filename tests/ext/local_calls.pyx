@@ -9,7 +9,7 @@ Invariants: upcalls happen inside the methods below, never inside a downcall.
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_buf_clear
-from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler, SharedBytes
+from kvnode.server.gateway.grpc.calls cimport CallHandle, CallTransport, MethodHandler, SharedBytes
 
 
 cdef class Stream:

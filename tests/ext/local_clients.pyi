@@ -1,7 +1,7 @@
 from collections.abc import Callable
 
-from kvnode._core.gateway.dispatcher import Dispatcher
-from kvnode._core.gateway.responses import ResponseWriter
+from kvnode.server.gateway.responses.responses import ResponseWriter
+from kvnode.server.gateway.writes.dispatcher import Dispatcher
 
 class LocalClients(ResponseWriter):
     has_waited: bool

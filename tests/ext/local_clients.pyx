@@ -6,10 +6,10 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.envelope cimport STATE_REFUSED
-from kvnode._core.gateway.dispatcher cimport Dispatcher, SessionPosition
-from kvnode._core.gateway.proposer cimport Write
-from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter
 from kvnode._core.shared.codes cimport CODE_UNKNOWN_KIND, Code
+from kvnode.server.gateway.responses.responses cimport RequestHandle, ResponseWriter
+from kvnode.server.gateway.writes.dispatcher cimport Dispatcher, SessionPosition
+from kvnode.server.gateway.writes.proposer cimport Write
 
 
 cdef class LocalClients(ResponseWriter):

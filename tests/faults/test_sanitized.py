@@ -1,7 +1,7 @@
 """Runs the extensions' tests under AddressSanitizer and UndefinedBehaviorSanitizer.
 
 A fixture builds a part of the extensions with KVNODE_SANITIZE=1 in a copy of the tree. Each test
-runs a part of the unit and fuzz tests of `_core` in it. Together they run every test against every
+runs a part of the tests of compiled modules in it. Together they run every test against every
 sanitized extension. Any sanitizer report is a failure.
 """
 
@@ -21,10 +21,15 @@ from tests.support.paths import ROOT
 from tests.support.sanitizers import SETTINGS, build_copy
 
 TESTS = [
-    *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("tests/unit/core/**/test_*.py")),
+    *sorted(
+        str(path.relative_to(ROOT))
+        for folder in ("core", "server/gateway")
+        for path in ROOT.glob(f"tests/unit/{folder}/**/test_*.py")
+    ),
     "tests/unit/etcd_files/test_files.py",
     "tests/unit/net/test_process_sockets.py",
-    "tests/unit/server/gateway/test_gateway.py",
+    "tests/unit/net/test_tls_transport.py",
+    "tests/unit/net/test_zmq_io.py",
     "tests/unit/state/test_lessor.py",
     "tests/unit/storage/wal/test_disk.py",
     "tests/unit/storage/test_flusher.py",

@@ -7,9 +7,9 @@ import hashlib
 import os
 from collections.abc import Iterator
 
-from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CorruptionError
 from kvnode.base.system.system_calls import memfd_create
+from kvnode.etcd_snapshot.bolt_reader import BoltReader
 from tests.support.files.etcd_databases import database
 
 

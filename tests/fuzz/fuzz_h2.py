@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
-from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.http2.connection import Connection, Http2
 from kvnode.config.memory_plan import GatewayBudget
+from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
+from kvnode.server.gateway.grpc.connection import Connection, Http2
 from tests.ext.echo_calls import CHAT, ECHO, EchoMethods
 from tests.support.clients.h2_client import Pair, Transport, message
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import h11
 
-from kvnode._core.web.http1_parser import HttpError, RequestParser, join_headers
+from kvnode.server.gateway.http.http1_parser import HttpError, RequestParser, join_headers
 
 Request = tuple[str, dict[bytes, bytes], bytes]
 """The method, the headers and the body."""

@@ -11,11 +11,11 @@ from contextlib import suppress
 import pytest
 from google.protobuf import message as protobuf
 
-from kvnode._core.web import json_decoder, json_encoder
-from kvnode._core.web.json_scanner import JsonError
-from kvnode._core.web.json_schema import table_of
 from kvnode.base.errors import DecodeError
 from kvnode.proto import rpc_pb2
+from kvnode.server.gateway.http import json_decoder, json_encoder
+from kvnode.server.gateway.http.json_scanner import JsonError
+from kvnode.server.gateway.http.json_schema import table_of
 from tests.oracle import json_mapping as oracle
 
 KINDS = (

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from kvnode._core.net.zmtp import ClientFrames, FrameKind
 from kvnode.base.errors import DecodeError
+from kvnode.server.gateway.native.zmtp import ClientFrames, FrameKind
 from tests.oracle import zmtp as oracle
 from tests.support.clients.zmtp import COMMAND, MORE, frame
 

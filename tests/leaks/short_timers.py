@@ -24,14 +24,14 @@ def shorten_node_timers() -> None:
     from kvnode.server.applier import defrag
     from kvnode.server.consensus import member_links
     from kvnode.server.consensus.catch_up import outgoing_snapshots
-    from kvnode.server.gateway import member
     from kvnode.server.gateway.load import queries
-    from kvnode.server.gateway.requests import request_log, slow_log
+    from kvnode.server.gateway.member import local_member
+    from kvnode.server.gateway.responses import request_log, slow_log
 
     shorten(defrag, POLL_SECONDS=0.005)
     shorten(member_links, ROUTES_MAX=50)  # Until it is full, this set looks like a leak.
     shorten(outgoing_snapshots, KEEP_SECONDS=0.2, MAKE_SECONDS=0.2, ABSENT_SECONDS=0.1)
-    shorten(member, LOAD_PERIOD_SECONDS=0.5)
+    shorten(local_member, LOAD_PERIOD_SECONDS=0.5)
     shorten(queries, PAUSE_SECONDS=0, ANSWER_SECONDS=0.5)
     shorten(request_log, PERIOD_FLUSHES=1)
     shorten(slow_log, SPANS_MAX=16)  # This ring fills with time, and not with events.

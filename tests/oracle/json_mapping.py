@@ -1,4 +1,4 @@
-"""The JSON mapping of _core/web over protobuf's objects. Google's library writes the bytes."""
+"""The JSON mapping of the gateway over protobuf's objects. Google's library writes the bytes."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from google.protobuf import json_format
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from kvnode._core.web.json_decoder import JsonObject, parse
-from kvnode._core.web.json_scanner import JsonError
+from kvnode.server.gateway.http.json_decoder import JsonObject, parse
+from kvnode.server.gateway.http.json_scanner import JsonError
 
 NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 

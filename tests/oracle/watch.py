@@ -1,4 +1,4 @@
-"""Reference implementation of _core/watch/watch_hub.pyx, based on the full history.
+"""Reference implementation of server/gateway/watches/watch_hub.pyx, based on the full history.
 
 `WatchChecker` checks each response that one watcher receives. Events must arrive in order, exactly
 once and in whole revisions, with none missing up to the header's revision. `owed` returns the

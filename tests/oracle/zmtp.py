@@ -1,8 +1,8 @@
-"""A slow, plain version of `_core/net/zmtp`, which looks only at whole frames."""
+"""A slow, plain version of `server/gateway/native/zmtp`, which looks only at whole frames."""
 
 from __future__ import annotations
 
-from kvnode._core.net.zmtp import FrameKind
+from kvnode.server.gateway.native.zmtp import FrameKind
 
 MORE, LONG, COMMAND = 1, 2, 4
 HANDSHAKES = {

@@ -25,7 +25,6 @@ from google.protobuf.message_factory import GetMessageClass
 
 import kvnode
 from kvnode._core.state.machine import Machine
-from kvnode.api.rpc_table import RPCS
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.merged_files import merge, remove_merged
 from kvnode.backup.files.storage import Folder
@@ -34,6 +33,7 @@ from kvnode.base.wire.protocol import BODIES, BodyTypes, Opcode
 from kvnode.cli.main import run
 from kvnode.net import native
 from kvnode.proto import POOL
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from kvnode.storage.snapshot.file_format import SnapshotID
 from kvnode.storage.snapshot.send import OutgoingFile, SnapshotCopy
 from kvnode.storage.store import open_for_write

@@ -25,12 +25,12 @@ from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import TREE_NAMES
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Opcode, State
+from kvnode.etcd_snapshot.bolt_reader import BoltReader
 from kvnode.net import frames
 from kvnode.net.frame_payload import Payload
 from kvnode.net.members import MemberOp

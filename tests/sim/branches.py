@@ -11,7 +11,11 @@ from coverage import Coverage
 
 from tests.sim.simulation import Simulation
 
-PACKAGES = ("kvnode/raft", "kvnode/server/consensus", "kvnode/server/gateway/requests")
+PACKAGES = (
+    "kvnode/raft",
+    "kvnode/server/consensus",
+    *(f"kvnode/server/gateway/{folder}" for folder in ("leases", "reads", "watches", "writes")),
+)
 SEEDS = range(22)
 
 

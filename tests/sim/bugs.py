@@ -20,7 +20,6 @@ from typing import Any
 
 import pytest
 
-from kvnode._core.admission.admission import Admission
 from kvnode._core.auth import users as auth
 from kvnode._core.mvcc.meta_values import put_applied
 from kvnode._core.shared.counters import COMMIT, SOLE
@@ -55,8 +54,9 @@ from kvnode.server.consensus.catch_up.snapshot_transfer import (
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.safeguards import stale_copy_guard
-from kvnode.server.gateway.requests import paths
-from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
+from kvnode.server.gateway.admission.admission import Admission
+from kvnode.server.gateway.member import paths
+from kvnode.server.gateway.reads.linearizable_reads import LinearizableReads
 from kvnode.state.members import MemberTable
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.memtable_registry import MemtableRegistry

@@ -33,12 +33,12 @@ from kvnode.net.link import GONE, LinkMessage
 from kvnode.proto.rpc_pb2 import RangeRequest
 from kvnode.server.consensus.leases.routing import ANSWER_FRAMES
 from kvnode.server.gateway import gateway as real
-from kvnode.server.gateway.cluster_view import ClusterView
-from kvnode.server.gateway.readiness import Readiness
-from kvnode.server.gateway.requests.lease_service import LEASE_RESPONSES
-from kvnode.server.gateway.requests.paths import create_paths
+from kvnode.server.gateway.context.cluster_view import ClusterView
+from kvnode.server.gateway.context.turns import TurnScheduler
+from kvnode.server.gateway.leases.lease_service import LEASE_RESPONSES
+from kvnode.server.gateway.member.paths import create_paths
+from kvnode.server.gateway.member.readiness import Readiness
 from kvnode.server.gateway.shutdown import Shutdown
-from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import ProcessContext
 from tests.ext.local_clients import LocalClients
 from tests.oracle.requests import UserChange

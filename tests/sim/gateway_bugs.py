@@ -6,11 +6,11 @@ import math
 
 from pytest import MonkeyPatch as Patch
 
-from kvnode._core.gateway.deadlines import Deadlines
 from kvnode._core.shared.counters import GATEWAY_LIVENESS, gateway_slot
-from kvnode.server.gateway.readiness import Readiness
-from kvnode.server.gateway.requests import paths
-from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
+from kvnode.server.gateway.context.deadlines import Deadlines
+from kvnode.server.gateway.member import paths
+from kvnode.server.gateway.member.readiness import Readiness
+from kvnode.server.gateway.reads.linearizable_reads import LinearizableReads
 from tests.sim.seeds import aim
 
 

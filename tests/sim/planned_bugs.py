@@ -7,7 +7,7 @@ from pytest import MonkeyPatch as Patch
 from kvnode.net.frames import Leader
 from kvnode.server.consensus.safeguards.leadership_transfer import LeadershipTransfer
 from kvnode.server.gateway.gateway import Gateway
-from kvnode.server.gateway.requests.lease_service import LeaseService
+from kvnode.server.gateway.leases.lease_service import LeaseService
 from tests.sim.seeds import aim
 
 

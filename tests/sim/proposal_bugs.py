@@ -7,10 +7,10 @@ from types import SimpleNamespace
 
 from pytest import MonkeyPatch as Patch
 
-from kvnode._core.gateway import deadlines
 from kvnode.net.frames import DEADLINE
-from kvnode.server.gateway.cluster_view import ClusterView
-from kvnode.server.gateway.requests.open_proposals import OpenProposals
+from kvnode.server.gateway.context import deadlines
+from kvnode.server.gateway.context.cluster_view import ClusterView
+from kvnode.server.gateway.writes.open_proposals import OpenProposals
 
 
 def resent_write_reported_as_failed(patch: Patch) -> None:

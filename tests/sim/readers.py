@@ -15,7 +15,7 @@ from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.codes import USER_NODE, Kind
 from kvnode.base.trees import TREE_COUNT
-from kvnode.server.gateway.database_view import DatabaseView
+from kvnode.server.gateway.context.database_view import DatabaseView
 from tests.oracle.requests import Range
 from tests.sim.clients import Operation
 from tests.sim.world import MS, SECOND

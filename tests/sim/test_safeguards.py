@@ -19,7 +19,7 @@ from kvnode.net.peers.peer_frames import DiskFull
 from kvnode.server.applier.defrag import DefragPhase
 from kvnode.server.consensus.membership.proposer import MemberRequest
 from kvnode.server.consensus.safeguards.stall_monitor import SLOW_DISK_SECONDS
-from kvnode.server.gateway.etcd_port.grpc_services import lease_ttl_min
+from kvnode.server.gateway.ports.grpc_services import lease_ttl_min
 from tests.oracle.requests import Compact, LeaseGrant, Put
 from tests.sim import databases
 from tests.sim.fault_free import fault_free_cluster

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
 
-from kvnode._core.admission.admission import Login
 from kvnode.base.codes import USER_UNRESOLVED, Code, Kind, Need
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.admission.admission import Login
 from kvnode.server.gateway.auth.simple_tokens import SimpleTokens
 from kvnode.server.gateway.auth.stored_users import StoredUsers
 from tests.oracle.requests import Compact, Request, UserChange

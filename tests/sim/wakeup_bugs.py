@@ -11,7 +11,7 @@ from pytest import MonkeyPatch as Patch
 
 from kvnode.server.applier.applier import Applier
 from kvnode.server.consensus.consensus import Consensus
-from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
+from kvnode.server.gateway.reads.linearizable_reads import LinearizableReads
 
 
 def applier_sleeps_between_batches(patch: Patch) -> None:

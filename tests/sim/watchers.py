@@ -18,10 +18,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from kvnode._core.gateway.watch_calls import WatchCalls
-from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.base.codes import USER_NODE
 from kvnode.proto import kv_pb2, rpc_pb2
+from kvnode.server.gateway.watches.watch_calls import WatchCalls
+from kvnode.server.gateway.watches.watch_hub import WatchHub
 from tests.ext.local_calls import LocalCalls
 from tests.oracle.mvcc import Mvcc, in_range
 from tests.oracle.watch import WatchSpec

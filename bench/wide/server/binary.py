@@ -7,13 +7,13 @@ from collections.abc import Awaitable, Callable
 
 from bench.harness.servers import TIMEOUT_SECONDS
 from bench.wide.server.connection import Connection, RefusedError, Stream, over_stream
-from kvnode.api.rpc_table import Rpc
 from kvnode.base.codes import Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.credentials import Login
 from kvnode.client.endpoints import Endpoint, parse_endpoints
 from kvnode.client.links.grpc_channel import STATUS_OK, GrpcChannel
 from kvnode.client.links.native_link import NativeLink
+from kvnode.server.gateway.handlers.rpc_table import Rpc
 
 KINDS = {kind.request.rpc: kind for kind in Kind}
 

@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from bench.wide.comparison import WrongAnswerError
 from bench.wide.store import Store
-from kvnode.api.rpc_table import RPCS, Rpc
+from kvnode.server.gateway.handlers.rpc_table import RPCS, Rpc
 
 Expect = Callable[[Any], object]
 """Returns whether a decoded response is right."""

@@ -20,8 +20,8 @@ from websockets.exceptions import ConnectionClosedOK
 from websockets.typing import Subprotocol
 
 from bench.wide.server.connection import Connection, RefusedError, Stream, over_stream
-from kvnode.api.http.json_gateway import PATHS
-from kvnode.api.rpc_table import Rpc
+from kvnode.server.gateway.handlers.rpc_table import Rpc
+from kvnode.server.gateway.http.json_gateway import PATHS
 
 HTTP_PATHS = {rpc: path for path, rpc in reversed(PATHS.items())}
 BUFFER_BYTES = 1 << 20

@@ -1,1 +1,1 @@
-"""Users, roles, tokens and permission checks. Python: server/gateway/auth, api/handlers/auth.py."""
+"""Users, roles, tokens and permission checks."""

@@ -1,1 +1,1 @@
-"""Bounded readers, buffers, CRC32C and protobuf fields. Python: base/wire/protobuf_wire.py."""
+"""Bounded readers, buffers, CRC32C and protobuf fields."""

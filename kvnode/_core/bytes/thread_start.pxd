@@ -17,7 +17,7 @@ cdef inline int start_thread(pthread_t *thread, thread_main run, void *arg) noex
     """Starts a thread with signals blocked, so that they reach Python. Returns 0 or errno."""
     cdef sigset_t blocked, before
     sigfillset(&blocked)
-    # These make the thread send its stack (_core/shared/stack_dumps).
+    # These make the thread send its stack (server/stack_dumps).
     sigdelset(&blocked, SIGSEGV)
     sigdelset(&blocked, SIGBUS)
     sigdelset(&blocked, SIGILL)

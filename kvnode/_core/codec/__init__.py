@@ -1,1 +1,1 @@
-"""Encodes and decodes etcd's messages, and the envelope that carries them. Python: proto."""
+"""Encodes and decodes etcd's messages, and the envelope that carries them."""

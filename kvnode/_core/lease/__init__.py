@@ -1,1 +1,1 @@
-"""Leases: their stored state and their expiry. Python: state/lessor.py."""
+"""Leases: their stored state and their expiry."""

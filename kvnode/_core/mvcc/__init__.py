@@ -1,1 +1,1 @@
-"""Keys with their revisions: the index, the records, and how to read them. Python: none."""
+"""Keys with their revisions: the index, the records, and how to read them."""

@@ -96,7 +96,7 @@ cdef class Meter(Metric):
     By default it has one series. These arguments give it several:
       labels        one for each dictionary
       peer_label    one for each peer, whose id goes into this label
-      series_count  this many, which api/metrics labels itself
+      series_count  this many, which server/gateway/http/metrics labels itself
 
     /metrics divides the values by `unit`.
     """

@@ -1,1 +1,1 @@
-"""The state machine, which applies committed entries. Python: state, server/applier."""
+"""The state machine, which applies committed entries."""

@@ -620,7 +620,7 @@ cdef bint is_version(kv_slice text) except -1 with gil:
 
 
 cdef Code do_downgrade(RequestExecutor *executor, kv_slice body) except CODE_RAISED nogil:
-    """Sets or clears the target version. api/handlers/maintenance has validated it."""
+    """Sets or clears the target version. server/gateway/handlers/maintenance has validated it."""
     cdef Fields fields = fields_of(body.p, body.n)
     cdef int32_t action = 0
     cdef kv_slice version = kv_slice(body.p, 0)

@@ -1,1 +1,1 @@
-"""The store interface, over LMDB and over memtables. Python: storage."""
+"""The store interface, over LMDB and over memtables."""

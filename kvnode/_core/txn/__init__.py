@@ -1,1 +1,1 @@
-"""Executes writes, transactions and publications on the keys, within a budget. Python: none."""
+"""Executes writes, transactions and publications on the keys, within a budget."""

@@ -1,1 +1,1 @@
-"""Records of the write-ahead log (WAL), and the thread that writes them. Python: storage/wal."""
+"""Records of the write-ahead log (WAL), and the thread that writes them."""

@@ -1,7 +1,7 @@
 """The definition of the native protocol: messages, fields and limits.
 
 Request kinds and refusal codes are in `codes`. From both modules, `make data-rewrite` generates
-`_core/codec/native.pxd`, `_core/shared/codes.pxd` and the tables of docs/reference/protocol.md.
+`net/native_messages.pxd`, `_core/shared/codes.pxd` and the tables of docs/reference/protocol.md.
 `net/native` uses these definitions to pack messages.
 
 A number or offset never changes its meaning. A new feature gets a new number, or a field that used

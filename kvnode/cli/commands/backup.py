@@ -48,9 +48,9 @@ from kvnode.cli.global_flags import (
     warn_if_unavailable,
     with_endpoints,
 )
-from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, ProgressBar, progress_bar, wants_bar
 from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.output.units import duration
+from kvnode.cli.progress_bar import PROGRESS_FLAGS, ProgressBar, progress_bar, wants_bar
 
 if TYPE_CHECKING:
     from kvnode.backup.archiver import Archiver

@@ -15,15 +15,15 @@ from kvnode.cli.output.responses import Output
 from kvnode.cli.output.stdio import is_terminal, report, write_line
 from kvnode.cli.pipeline.flags import PREFIX, single_argument
 from kvnode.cli.pipeline.undo_hint import command_line
-from kvnode.client.client import Client
-from kvnode.client.messages import as_folder, prefix_range
-from kvnode.client.reads.folders import FolderEntry, folder_entries
-from kvnode.client.reads.readable_keys import (
+from kvnode.client.browsing.folders import FolderEntry, folder_entries
+from kvnode.client.browsing.readable_keys import (
     KeySpan,
     granted_spans,
     require_read_permission,
     within,
 )
+from kvnode.client.client import Client
+from kvnode.client.messages import as_folder, prefix_range
 
 _PAGE_KEYS = 2000
 

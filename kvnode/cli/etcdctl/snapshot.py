@@ -28,10 +28,10 @@ from kvnode.cli.fault import (
 from kvnode.cli.flags import Args, Flag, command, number, output_path, positional, switch, when
 from kvnode.cli.global_flags import client_command, connect, endpoints, output
 from kvnode.cli.output import formats
-from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, progress_bar
 from kvnode.cli.output.stdio import report, report_warnings, write_line
 from kvnode.cli.output.tables import row_lines
 from kvnode.cli.output.units import human_bytes
+from kvnode.cli.progress_bar import PROGRESS_FLAGS, progress_bar
 
 if TYPE_CHECKING:
     from kvnode.client.client import Client

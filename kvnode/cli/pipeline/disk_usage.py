@@ -13,9 +13,9 @@ from kvnode.base.system.garbage_collection import rare_garbage_collection
 from kvnode.cli.fault import Fault
 from kvnode.cli.flags import Args, Flag, number
 from kvnode.cli.global_flags import client_command, connect
-from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
 from kvnode.cli.pipeline.flags import TARGET_PREFIX, folder
 from kvnode.cli.pipeline.resources import CALL_SECONDS, open_display
+from kvnode.cli.progress_bar import PROGRESS_FLAGS
 
 if TYPE_CHECKING:
     from kvnode.cli.pipeline.display import Display

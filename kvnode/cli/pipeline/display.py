@@ -15,7 +15,6 @@ from kvnode.base.text.long_lists import LINES_MAX, first_lines
 from kvnode.base.text.sizes import format_size
 from kvnode.base.text.times import format_iso
 from kvnode.cli.message_flag import MESSAGE_LOST
-from kvnode.cli.output.progress_bar import ProgressBar
 from kvnode.cli.output.stdio import discard_output, report, report_warnings, write_line
 from kvnode.cli.pipeline.comment import comment_lines
 from kvnode.cli.pipeline.plan_text import (
@@ -29,6 +28,7 @@ from kvnode.cli.pipeline.plan_text import (
     plan_text,
 )
 from kvnode.cli.pipeline.value_diff import ShownKeys, value_lines
+from kvnode.cli.progress_bar import ProgressBar
 from kvnode.client.results import KeyValue, Stamp
 from kvnode.pipeline import (
     Change,

@@ -12,7 +12,7 @@ from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag, choice, number, positional, refuse_both, size, switch, when
 from kvnode.cli.message_flag import MESSAGE
-from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
+from kvnode.cli.progress_bar import PROGRESS_FLAGS
 
 if TYPE_CHECKING:
     from kvnode.client.client import Client
@@ -24,7 +24,7 @@ WHEN_HELP = "a revision, or a time such as 2027-01-05T12:00Z or 2h (ago)"
 
 
 def _parse_max_deletes(text: str) -> str:
-    from kvnode.pipeline.planning.deletion_limits import parse_limit
+    from kvnode.pipeline.deletion_limits import parse_limit
 
     parse_limit(text)
     return text

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from kvnode.cli.archive_flags import open_source
 from kvnode.cli.flags import Args
 from kvnode.cli.global_flags import connect, output, setting
-from kvnode.cli.output.progress_bar import wants_bar
+from kvnode.cli.progress_bar import wants_bar
 
 if TYPE_CHECKING:
     from kvnode.cli.pipeline.display import Display

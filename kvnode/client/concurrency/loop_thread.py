@@ -27,9 +27,9 @@ from sys import is_finalizing
 from threading import get_ident
 from typing import Any, BinaryIO
 
-from kvnode._core.client.forks import current_process
 from kvnode.base.errors import CallerError, UncertainError
 from kvnode.client.concurrency import threads
+from kvnode.client.concurrency.forks import current_process
 from kvnode.client.concurrency.futures import OnLoop
 from kvnode.client.concurrency.threads import Job
 from kvnode.client.misuse import CLOSED

@@ -1,6 +1,6 @@
 """A client's connection to etcd's gRPC API, with TLS and heartbeats.
 
-It moves bytes between an asyncio transport and `_core/client/grpc_calls`.
+It moves bytes between an asyncio transport and `client/links/grpc_calls`.
 A channel never reconnects. Once it is lost, its owner has to open a new one.
 
 A *probe* checks that the server is alive. It is an empty SETTINGS frame, because gRPC servers
@@ -24,11 +24,11 @@ from socket import gaierror
 from ssl import SSLCertVerificationError, SSLContext, SSLError
 from typing import Any
 
-from kvnode._core.client.grpc_calls import MESSAGE, UNPROCESSED, GrpcCall, GrpcCalls
 from kvnode.base.connections.certificate_errors import VERIFY_REMEDIES
 from kvnode.base.wire.protocol import Limit
 from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.endpoints import Endpoint
+from kvnode.client.links.grpc_calls import MESSAGE, UNPROCESSED, GrpcCall, GrpcCalls
 from kvnode.client.links.link import ConnectionLost, Stream
 
 READ_BYTES = 256 << 10

@@ -16,7 +16,6 @@ from contextlib import suppress
 from math import inf
 from typing import Any
 
-from kvnode._core.client.forks import current_process
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Kind
@@ -30,6 +29,7 @@ from kvnode.base.errors import (
 )
 from kvnode.base.text.phrases import DNS_TIMEOUT, NO_RESPONSE_FROM, NOTHING_CHANGED
 from kvnode.base.wire import protos
+from kvnode.client.concurrency.forks import current_process
 from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.credentials import TOKEN_REFUSED, Login
 from kvnode.client.endpoints import Endpoint, port_advice

@@ -42,11 +42,11 @@ from kvnode.base.text.times import When
 from kvnode.base.wire import protos
 from kvnode.client.arguments import public
 from kvnode.client.concurrency.futures import wait_next
-from kvnode.client.concurrency.resource import AsyncResource
 from kvnode.client.links.link import ConnectionLost, Link, Stream
 from kvnode.client.messages import range_request
 from kvnode.client.misuse import CLOSED
 from kvnode.client.reads.revision_lookup import first_revision
+from kvnode.client.resource import AsyncResource
 from kvnode.client.results import Event, Header, RangeResult, WatchHead, WatchResult
 
 WAITING_BYTES_MAX = 64 << 20

@@ -17,10 +17,10 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CallerError, PeerError, RequestError
 from kvnode.base.wire import protos
 from kvnode.client.arguments import public
-from kvnode.client.concurrency.resource import AsyncResource
 from kvnode.client.links.link import Link
 from kvnode.client.misuse import WithoutTruth, refuse_plain_value
 from kvnode.client.operations.leases import grant_new_lease
+from kvnode.client.resource import AsyncResource
 
 RENEWALS = 3
 """Renewals per TTL, so that two of them may fail."""

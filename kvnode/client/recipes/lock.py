@@ -32,7 +32,6 @@ from kvnode.base.errors import (
     UncertainError,
 )
 from kvnode.client.arguments import public
-from kvnode.client.concurrency.resource import ClientPart
 from kvnode.client.conditions import create_revision, mod_revision, put
 from kvnode.client.links.link import not_done
 from kvnode.client.messages import (
@@ -47,6 +46,7 @@ from kvnode.client.messages import (
 from kvnode.client.misuse import WithoutTruth
 from kvnode.client.reads.watch import AsyncWatch, WatchStream
 from kvnode.client.recipes.lease import AsyncLease
+from kvnode.client.resource import ClientPart
 from kvnode.client.results import KeyValue, RangeResult, TxnResult
 
 ATTEMPT_SECONDS_MIN = 1.0

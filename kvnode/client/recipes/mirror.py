@@ -30,7 +30,6 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, CompactedError, StoreReplacedError, UnavailableError
 from kvnode.client.arguments import public
 from kvnode.client.concurrency.futures import wait_next
-from kvnode.client.concurrency.resource import AsyncResource
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.messages import Data, as_bytes, as_folder, prefix_range, range_request
 from kvnode.client.misuse import require_prefix
@@ -39,6 +38,7 @@ from kvnode.client.recipes.bytes_dict import BytesDict
 from kvnode.client.recipes.key_codec import LIST_FORMS, Codec
 from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
 from kvnode.client.recipes.nested_data import NestingError, nest
+from kvnode.client.resource import AsyncResource
 from kvnode.client.results import Event, Header, KeyValue
 
 PAGE_KEYS = 1000

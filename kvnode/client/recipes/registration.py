@@ -24,13 +24,13 @@ from typing import Any, Self
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CallerError, RequestError
 from kvnode.client.arguments import public
-from kvnode.client.concurrency.resource import AsyncResource
 from kvnode.client.conditions import get, mod_revision, put
 from kvnode.client.links.link import Link
 from kvnode.client.messages import txn_request
 from kvnode.client.misuse import WithoutTruth
 from kvnode.client.recipes.health_checks import HealthCheck
 from kvnode.client.recipes.lease import AsyncLease
+from kvnode.client.resource import AsyncResource
 
 OUTAGE_WAIT_SECONDS = 0.5
 """How long closing waits for a store that has not responded for a whole TTL."""

@@ -13,9 +13,9 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import AppliedError, RequestError
 from kvnode.client import conditions
 from kvnode.client.arguments import public
-from kvnode.client.concurrency.resource import ClientPart
 from kvnode.client.links.link import Link, conditions_held
 from kvnode.client.messages import Data, as_bytes, range_request, txn_request
+from kvnode.client.resource import ClientPart
 from kvnode.client.results import KeyValue
 
 

@@ -16,7 +16,6 @@ from typing import NamedTuple
 
 import numpy as np
 
-from kvnode._core.loadgen.tally import NOT_SENT
 from kvnode.client.reads.metrics_page import percentile
 from kvnode.loadgen.judging.objectives import Objective, parse_objectives, percentile_of
 from kvnode.loadgen.judging.pairs import Pair
@@ -39,6 +38,7 @@ from kvnode.loadgen.results import (
     figure,
     over_rounds,
 )
+from kvnode.loadgen.sending.tally import NOT_SENT
 from kvnode.loadgen.workload import PROGRESS, WATCH
 
 PERCENTILES_SHOWN = (50, 99, 99.9, 100)

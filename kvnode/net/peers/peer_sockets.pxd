@@ -2,10 +2,10 @@
 
 cimport cython
 
-from kvnode._core.net.socket_set cimport SocketSet
-from kvnode._core.net.zmq_io cimport SocketIO
 from kvnode._core.shared.meters cimport Counter
 from kvnode.net.peers.peer_header cimport ReceivedFrame
+from kvnode.net.peers.socket_set cimport SocketSet
+from kvnode.net.zeromq.zmq_io cimport SocketIO
 
 cdef Counter _RECEIVED_BYTES
 

@@ -12,9 +12,9 @@ Invariants:
   3. Send queues are bounded. A connection holds QUEUE_FRAMES frames. A peer's large frames exceed
      BULK_BYTES by at most one frame. libzmq counts only messages, so this module tracks which ones
      it still holds. Both bounds are above Raft's in-flight limit, so a slow link drops no entry.
-     Receive queues can't have a limit (net/router.py), so senders limit their unanswered frames.
-     PINGs are the exception: each takes 8 KB for as long as this process hangs. Heartbeats stop
-     once the sender takes it for hung (link_health.py).
+     Receive queues can't have a limit (net/zeromq/router.py), so senders limit their unanswered
+     frames. PINGs are the exception: each takes 8 KB for as long as this process hangs. Heartbeats
+     stop once the sender takes it for hung (link_health.py).
   4. A peer URL comes from the Raft log, so it must never stop this member. An unusable URL
      is logged and skipped. libzmq gets no host names, because its thread would block in DNS.
   5. A member that lags can respond to members that were added or moved meanwhile, because each PING
@@ -47,8 +47,6 @@ from typing import Any
 
 import zmq
 
-from kvnode._core.net.socket_set import SocketSet
-from kvnode._core.net.zmq_io import SocketIO
 from kvnode._core.shared import meters, metrics
 from kvnode.base.connections.ports import parse_url
 from kvnode.base.errors import ConfigError
@@ -68,9 +66,11 @@ from kvnode.net.peers.peer_endpoints import (
 from kvnode.net.peers.peer_frames import PeerFrame, Ping, Pong
 from kvnode.net.peers.peer_header import PeerHeader, ReceivedFrame, split_reply
 from kvnode.net.peers.sender_check import FrameRefusal, SenderCheck
+from kvnode.net.peers.socket_set import SocketSet
 from kvnode.net.resolver import Resolver, addresses_of
-from kvnode.net.router import binding, remove_receive_limit
-from kvnode.net.zmq_library import functions
+from kvnode.net.zeromq.router import binding, remove_receive_limit
+from kvnode.net.zeromq.zmq_io import SocketIO
+from kvnode.net.zeromq.zmq_library import functions
 
 log = logging.getLogger("peers")
 

@@ -1,4 +1,4 @@
-"""The TLS handshake on an asyncio loop. Afterwards, _core/net/tls_transport takes over.
+"""The TLS handshake on an asyncio loop. Afterwards, net/tls/tls_transport takes over.
 
 Invariants:
   1. OpenSSL alone verifies the other side's chain, and its verdict is final.
@@ -22,7 +22,6 @@ from functools import cached_property, partial
 
 from cryptography import x509
 
-from kvnode._core.net.tls_transport import RECORD_BYTES
 from kvnode.base.connections.certificate_errors import REMEDIES, VERIFY_REMEDIES
 from kvnode.base.connections.peer_certificate import Certificate
 from kvnode.base.connections.source_address import host_of, source_of
@@ -30,6 +29,7 @@ from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
 from kvnode.net.listening_sockets import peek
 from kvnode.net.tls.certificate_names import UNREADABLE, names_of
 from kvnode.net.tls.contexts import ServerContext, reason_of
+from kvnode.net.tls.tls_transport import RECORD_BYTES
 
 HANDSHAKE_SECONDS = 10.0
 QUEUE_SECONDS = 60.0

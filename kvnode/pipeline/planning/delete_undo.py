@@ -13,9 +13,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from kvnode.base import limits
+from kvnode.client.browsing.readable_keys import require_read_permission
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_end, prefix_range
-from kvnode.client.reads.readable_keys import require_read_permission
 from kvnode.client.results import DeleteResult
 from kvnode.pipeline.changes import Change
 from kvnode.pipeline.keys import common_folder

@@ -37,6 +37,13 @@ from kvnode.pipeline.changes import (
     Summary,
     UnknownOutcomeError,
 )
+from kvnode.pipeline.deletion_limits import (
+    MaxDeletes,
+    check_default_limit,
+    check_empty_source,
+    check_environment_limit,
+    check_limit,
+)
 from kvnode.pipeline.errors import (
     CompactedReadError,
     ConflictError,
@@ -49,13 +56,6 @@ from kvnode.pipeline.errors import (
 )
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.planning.comparison import Comparison, Target, compare
-from kvnode.pipeline.planning.deletion_limits import (
-    MaxDeletes,
-    check_default_limit,
-    check_empty_source,
-    check_environment_limit,
-    check_limit,
-)
 from kvnode.pipeline.planning.overwritten import find_overwritten, read_stamps
 from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from kvnode.pipeline.planning.republishing import read_mapping

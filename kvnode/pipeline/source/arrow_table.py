@@ -10,7 +10,7 @@ from kvnode.pipeline.formats.key_template import KeyTemplate
 from kvnode.pipeline.formats.reading import Allowance
 from kvnode.pipeline.source.contents import SourceContents
 from kvnode.pipeline.source.options import ReadOptions, combine, make_shape
-from kvnode.pipeline.source.parsing.parsed_files import ParsedFile
+from kvnode.pipeline.source.parsed_files import ParsedFile
 from kvnode.pipeline.source.problems import SourceFile
 from kvnode.pipeline.source.records.rows import batches_of
 from kvnode.pipeline.source.stages import collect, finish

@@ -19,8 +19,8 @@ from kvnode.pipeline.source.finding.listing import Listing, Root, list_files
 from kvnode.pipeline.source.finding.search import Found, unreadable
 from kvnode.pipeline.source.options import NO_OPTIONS, OPTIONS_FILE, STDIN, Files, ReadOptions
 from kvnode.pipeline.source.options_file import Options
+from kvnode.pipeline.source.parsed_files import parse_files
 from kvnode.pipeline.source.parsing.file_parser import EXTRACT_ROWS
-from kvnode.pipeline.source.parsing.parsed_files import parse_files
 from kvnode.pipeline.source.problems import FatalProblem, SourceFile
 from kvnode.pipeline.source.stages import Part, collect, finish
 

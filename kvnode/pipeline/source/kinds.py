@@ -40,7 +40,7 @@ from kvnode.pipeline.source.options import (
     Shape,
     make_shape,
 )
-from kvnode.pipeline.source.parsing.parsed_files import ParsedFile, parse_documents
+from kvnode.pipeline.source.parsed_files import ParsedFile, parse_documents
 from kvnode.pipeline.source.problems import SourceFile
 from kvnode.pipeline.source.records.rows import Batch, batches_of
 from kvnode.pipeline.source.schema import Schema, load_schema

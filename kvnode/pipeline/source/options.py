@@ -23,7 +23,7 @@ from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.pattern_limits import check_size
 from kvnode.pipeline.source import python_data
 from kvnode.pipeline.source.decoding.text import check_encoding
-from kvnode.pipeline.source.finding.ignoring import IgnoreRules
+from kvnode.pipeline.source.ignoring import IgnoreRules
 
 OPTIONS_FILE = ".kvnode.yml"
 STDIN = "-"

@@ -21,11 +21,11 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 
 from kvnode.client.messages import as_folder
+from kvnode.pipeline.deletion_limits import parse_limit
 from kvnode.pipeline.errors import OptionError, PipelineError, one_line
 from kvnode.pipeline.formats import tree
 from kvnode.pipeline.formats.tree import MAP, Node
-from kvnode.pipeline.planning.deletion_limits import parse_limit
-from kvnode.pipeline.source.finding.ignoring import PathPatterns
+from kvnode.pipeline.source.ignoring import PathPatterns
 from kvnode.pipeline.source.options import NO_OPTIONS, Shape, convert, make_shape, overlay
 from kvnode.pipeline.source.parsing.settings import read_map
 

@@ -21,7 +21,7 @@ from kvnode.pipeline.source.layers.checks import check_order, check_spellings
 from kvnode.pipeline.source.layers.merging import merge
 from kvnode.pipeline.source.options import ReadOptions
 from kvnode.pipeline.source.outline import Outline, union
-from kvnode.pipeline.source.parsing.parsed_files import Document, ParsedFile
+from kvnode.pipeline.source.parsed_files import Document, ParsedFile
 from kvnode.pipeline.source.problems import SourceFile, check_problems, fatal_at, problem_at
 from kvnode.pipeline.source.records import collisions
 from kvnode.pipeline.source.records.settings import ENCRYPTED_VALUE, encode_settings, encrypted

@@ -3,12 +3,12 @@
 cimport cython
 
 from kvnode._core.shared.counters cimport SharedCounters
-from kvnode.server.gateway.database_view cimport DatabaseView
+from kvnode.server.gateway.context.database_view cimport DatabaseView
+from kvnode.server.gateway.context.turns cimport TurnScheduler
 from kvnode.server.gateway.native.admin cimport NativeAdmin
 from kvnode.server.gateway.native.port cimport NativePort
-from kvnode.server.gateway.requests.linearizable_reads cimport LinearizableReads
-from kvnode.server.gateway.requests.open_proposals cimport OpenProposals
-from kvnode.server.gateway.turns cimport TurnScheduler
+from kvnode.server.gateway.reads.linearizable_reads cimport LinearizableReads
+from kvnode.server.gateway.writes.open_proposals cimport OpenProposals
 
 cdef dict armed
 cdef object _decode_head

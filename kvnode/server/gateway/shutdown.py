@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from kvnode._core.shared import connection_errors
-from kvnode.server.gateway.turns import TurnScheduler
+from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.process import EXIT_FATAL, EXIT_REMOVED
 
 log = logging.getLogger("gateway")

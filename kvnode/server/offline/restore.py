@@ -24,7 +24,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
-from kvnode._core.etcd_files.summary import newest_revision
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import WriteTxn
@@ -49,6 +48,7 @@ from kvnode.etcd_files.wal import EtcdEntry
 from kvnode.etcd_files.without_history import ArchivedEvents
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.etcd_snapshot.meta_bucket import read_meta
+from kvnode.etcd_snapshot.summary import newest_revision
 from kvnode.net.members import Member
 from kvnode.raft.configuration import Configuration, encode_configuration
 from kvnode.server.bootstrap.data_directory import (

@@ -11,7 +11,6 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
-from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.mvcc.meta_values import stored_revision
 from kvnode._core.state.fsck import ExitOnCrash
 from kvnode._core.state.machine import Machine
@@ -21,6 +20,7 @@ from kvnode.base.files.atomic_file import atomic_file
 from kvnode.base.limits import MIB
 from kvnode.base.progress import Progress, no_progress
 from kvnode.etcd_files.buckets import small_buckets
+from kvnode.etcd_files.exporter import Exporter
 from kvnode.server.offline.quorum_recovery import entries_after, stopped_log
 from kvnode.server.offline.replay import apply_entries, with_private_memtable
 from kvnode.server.offline.salvage.member import locked_read_only, salvaged_store

@@ -16,8 +16,8 @@ import asyncio
 import socket
 from typing import Any, cast
 
-from kvnode._core.net.tls_transport import TlsTransport
 from kvnode.net.tls.handshake import TlsHandshake
+from kvnode.net.tls.tls_transport import TlsTransport
 
 LINGER_SECONDS = 5.0
 STALL_SECONDS = 30.0

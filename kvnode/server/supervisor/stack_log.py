@@ -1,7 +1,7 @@
 """Logs the stacks of processes that crash, stall, or get SIGQUIT or SIGUSR1.
 
 A signal handler can't look up names or use `logging`. So it sends a raw dump to a socket that all
-processes share (_core/shared/stack_dumps), and the supervisor logs one record for each thread.
+processes share (server/stack_dumps), and the supervisor logs one record for each thread.
 
 The supervisor can't do that while it handles such a signal itself. Its handler runs this module as
 a program instead, the *reporter*. The reporter also asks the supervisor's children for their
@@ -25,10 +25,10 @@ from functools import cache
 from pathlib import Path
 
 from kvnode import __version__
-from kvnode._core.shared import stack_dumps
 from kvnode.base.system import utf8_mode
 from kvnode.base.system.thread_activity import share_dump_time
 from kvnode.config.node_config import Config
+from kvnode.server import stack_dumps
 from kvnode.server.log_outputs import set_up_log
 from kvnode.server.supervisor.symbol_table import SymbolTable
 

@@ -16,9 +16,9 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
-from kvnode.api.rpc_table import RPCS
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.support.servers.cluster import Cluster, EtcdCluster
 from tests.support.servers.etcd import Etcd, find, why_missing
 from tests.support.servers.node import Node

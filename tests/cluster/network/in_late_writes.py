@@ -23,7 +23,7 @@ import pytest
 from kvnode.base.errors import PeerError, RequestError
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.server.gateway.requests.open_proposals import OVERDUE
+from kvnode.server.gateway.writes.open_proposals import OVERDUE
 from tests.cluster.nemesis import suspended
 from tests.support.clients.commands import KVNODE
 from tests.support.faults.netns import HUB, Net

@@ -13,8 +13,8 @@ from urllib.request import urlopen
 import grpc
 import pytest
 
-from kvnode.api.rpc_table import RPCS
 from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.cluster.nemesis import TOTALS, Trial, trial
 from tests.faults.disk.disk_faults import Injector, fill, small_disk, why_not
 from tests.faults.power.cut_disk import CutDisk, available

@@ -10,7 +10,7 @@ import ctypes
 import socket
 from contextlib import suppress
 
-from kvnode.net import zmq_library
+from kvnode.net.zeromq import zmq_library
 from tests.support.clients.zmtp import COMMAND, LONG, frame
 
 ZEROED_HEAP = {"MALLOC_PERTURB_": "255"}

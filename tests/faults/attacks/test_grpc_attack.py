@@ -1,7 +1,7 @@
 """Attacks on the client port: floods, silent connections and clients that stop reading.
 
-tests/unit/core/http2/test_connection.py covers individual HTTP/2 frames. Here a running node must
-survive the attack, keep its memory bounded and continue to serve another client.
+tests/unit/server/gateway/grpc/test_connection.py covers individual HTTP/2 frames. Here a running
+node must survive the attack, keep its memory bounded and continue to serve another client.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Every RPC returns the same status as etcd for a bad body, and the node keeps running.
 
 Garbage, truncated, oversized and deeply nested bodies are sent over gRPC to kvnode, and to real
-etcd if it has the RPC. tests/unit/core/http2/test_connection covers errors at the HTTP/2 level.
+etcd if it has the RPC. tests/unit/server/gateway/grpc/test_connection covers errors at the HTTP/2
+level.
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ from typing import Any
 import grpc
 import pytest
 
-from kvnode.api.rpc_table import RPCS
 from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.support.servers.etcd import Etcd, find, why_missing
 from tests.support.servers.node import Node
 

@@ -23,12 +23,12 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
-from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.state.fsck import CRASH_SIGNALS
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import DiskError
 from kvnode.base.text.key_names import name_of
 from kvnode.etcd_files.buckets import fill_store, small_buckets
+from kvnode.etcd_files.exporter import Exporter
 from kvnode.server.offline.snapshot import save_salvaged, save_stopped
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.wal.recover import list_segments

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.state.stored_records import encode_record_key
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import CorruptionError
+from kvnode.etcd_files.exporter import Exporter
 from kvnode.server.offline.snapshot import save_stopped
 from tests.faults.salvage.pages import COUNT_OFFSET, page_of, used_spans
 from tests.faults.salvage.sample import Contents, Sample

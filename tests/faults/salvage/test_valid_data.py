@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.etcd_files.exporter import Exporter
 from kvnode.base.codes import Kind
 from kvnode.base.limits import KIB
+from kvnode.etcd_files.exporter import Exporter
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.server.offline.salvage.report import SalvageReport
 from kvnode.server.offline.snapshot import save_salvaged, save_stopped

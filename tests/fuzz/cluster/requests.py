@@ -8,7 +8,7 @@ from typing import Any
 
 import grpc
 
-from kvnode.api.rpc_table import RPCS
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.fuzz.cluster.target import Target
 from tests.support.faults import hostile, random_protobuf
 

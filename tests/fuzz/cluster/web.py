@@ -11,9 +11,9 @@ from google.protobuf.json_format import MessageToJson
 from hpack import Encoder
 from websockets.frames import Opcode
 
-from kvnode.api.http.json_gateway import PATHS
-from kvnode.api.rpc_table import RPCS
-from kvnode.server.gateway.etcd_port.listener import PREFACE
+from kvnode.server.gateway.handlers.rpc_table import RPCS
+from kvnode.server.gateway.http.json_gateway import PATHS
+from kvnode.server.gateway.ports.listener import PREFACE
 from tests.fuzz.cluster.conversation import (
     FILLER,
     connect,

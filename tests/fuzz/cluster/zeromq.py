@@ -12,7 +12,6 @@ from random import Random
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.codec.envelope import build_batch
-from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import REQUESTS, USER_NODE, Kind
 from kvnode.base.errors import DecodeError
 from kvnode.base.wire.protobuf_wire import encode_fields
@@ -23,6 +22,7 @@ from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import PeerHeader
 from kvnode.raft import types as raft
 from kvnode.raft.codec import decode_message, encode_message
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.fuzz.cluster.conversation import (
     FILLER,
     connect,

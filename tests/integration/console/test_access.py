@@ -9,7 +9,7 @@ import jwt
 import pytest
 
 from kvnode import Client, Credentials
-from kvnode.client.reads.readable_keys import KeySpan, merge, user_name
+from kvnode.client.browsing.readable_keys import KeySpan, merge, user_name
 from kvnode.console.access import Access
 from kvnode.console.leases import LeaseRoutes
 from tests.support.servers.authority import Authority

@@ -10,13 +10,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from kvnode._core.loadgen.key_set import KeySet
-from kvnode._core.loadgen.tally import Tally
-from kvnode._core.loadgen.watch_stream import LoadWatchStream
 from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.results import ALL
+from kvnode.loadgen.sending.key_set import KeySet
+from kvnode.loadgen.sending.tally import Tally
+from kvnode.loadgen.sending.watch_stream import LoadWatchStream
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import PROGRESS, Watchers, build_workload, read_workload
 from kvnode.proto import rpc_pb2

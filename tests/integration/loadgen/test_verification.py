@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 import pytest
 
 from kvnode import Client
-from kvnode._core.loadgen.requests import KINDS, LEASE_SECONDS
 from kvnode.base.errors import CallerError, RequestError
 from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.quota import CLAIM_TAG
+from kvnode.loadgen.sending.requests import KINDS, LEASE_SECONDS
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, build_workload, read_workload
 from kvnode.proto import rpc_pb2

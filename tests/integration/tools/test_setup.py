@@ -15,7 +15,7 @@ from tools import checks
 
 SMALL = {
     "crc32c": "kvnode._core.bytes.crc32c",
-    "forks": "kvnode._core.client.forks",
+    "forks": "kvnode.client.concurrency.forks",
     "proposals": "kvnode.server.consensus.proposals",
 }
 """The only extensions of the package that these tests build."""
@@ -76,7 +76,7 @@ def test_make_run_builds_only_what_is_needed_and_only_once(tree: Path) -> None:
     assert not list(tree.glob("tests/ext/*.so"))
     assert output(*setup) == ""
 
-    with open(tree / "kvnode/_core/client/forks.pyx", "a") as source:
+    with open(tree / "kvnode/client/concurrency/forks.pyx", "a") as source:
         source.write("ADDED = 7\n")
     assert compiled_by(*setup) == {"forks"}
     show = f"import {SMALL['forks']} as changed; print(changed.ADDED)"

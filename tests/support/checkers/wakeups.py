@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from kvnode.server.gateway.context.turns import QUIET_SECONDS
 from kvnode.server.gateway.gateway import Gateway, GatewayProcess
-from kvnode.server.gateway.requests.open_proposals import OWN_OPEN_MAX
-from kvnode.server.gateway.turns import QUIET_SECONDS
+from kvnode.server.gateway.writes.open_proposals import OWN_OPEN_MAX
 
 
 def unscheduled_work(gateway: Gateway) -> list[str]:

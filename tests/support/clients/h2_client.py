@@ -22,9 +22,9 @@ import h2.errors
 import h2.events
 import h2.settings
 
-from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.http2.connection import Connection, Http2
 from kvnode.config.memory_plan import GatewayBudget
+from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
+from kvnode.server.gateway.grpc.connection import Connection, Http2
 from tests.ext.echo_calls import CHAT, ECHO, FLOOD, LONG, SHARED, EchoMethods
 from tests.support.servers.authority import client_context
 

@@ -7,10 +7,10 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 
-from kvnode.api.rpc_table import RPCS
 from kvnode.client.credentials import Credentials
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.support.clients.watch_stream import OWN_CONNECTION, open_channel
 
 SECONDS = 20

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from kvnode._core.gateway.watch_calls import WatchCalls
 from kvnode._core.mvcc.range_reader import RangeReader
-from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.proto import rpc_pb2
+from kvnode.server.gateway.watches.watch_calls import WatchCalls
+from kvnode.server.gateway.watches.watch_hub import WatchHub
 from tests.ext.local_calls import LocalCalls
 from tests.ext.memory_store import MemStore
 from tests.oracle.watch import WatchChecker, WatchSpec

@@ -27,8 +27,8 @@ LOADED = (
     "kvnode.cli.commands.node",
     "kvnode.base.system.cgroup",
     "encodings.idna",
-    "kvnode.api.http.application",
-    "kvnode.api.http.http1",
+    "kvnode.server.gateway.http.application",
+    "kvnode.server.gateway.http.http1",
 )
 _context = multiprocessing.get_context("forkserver")
 _context.set_forkserver_preload(list(LOADED))

@@ -99,8 +99,8 @@ def busy_file(path: str) -> None:
 
 
 def connection_bug(text: str) -> None:
-    from kvnode.api.http.http1 import Http1Connection
     from kvnode.server.gateway.auth.authenticator import Authenticator
+    from kvnode.server.gateway.http.http1 import Http1Connection
 
     def broken(method: Callable[..., None]) -> Callable[..., None]:
         def run(self: object, *arguments: object) -> None:
@@ -114,7 +114,7 @@ def connection_bug(text: str) -> None:
 
 
 def deferrals_max(text: str) -> None:
-    from kvnode.server.gateway.etcd_port import balancer
+    from kvnode.server.gateway.ports import balancer
 
     balancer.DEFERRALS_MAX = int(text)
 
@@ -173,7 +173,7 @@ def lease_checkpoint_seconds(text: str) -> None:
 
 
 def log_kept_bytes(text: str) -> None:
-    from kvnode.server.consensus.catch_up import log_retention
+    from kvnode.server.consensus import log_retention
 
     log_retention.TAIL_BYTES = log_retention.LAGGING_BYTES = int(text)
 
@@ -197,7 +197,7 @@ def no_window(_: str) -> None:
 
 
 def read_index(_: str) -> None:
-    from kvnode.server.gateway.requests import linearizable_reads
+    from kvnode.server.gateway.reads import linearizable_reads
 
     linearizable_reads.SOLE = 0  # type: ignore[attr-defined]
 
@@ -259,7 +259,7 @@ def snapshot_start(path: str) -> None:
 
 
 def start_speed(text: str) -> None:
-    from kvnode.server.gateway import readiness
+    from kvnode.server.gateway.member import readiness
     from kvnode.server.supervisor import service_manager, start_monitor
 
     service_manager.INTERVAL_SECONDS /= int(text)

@@ -7,12 +7,12 @@ from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from pathlib import Path
 
-import kvnode._core.codec
 import kvnode._core.shared
-from kvnode.api.rpc_table import RPCS
+import kvnode.net
 from kvnode.base.codes import REQUESTS, STATUS, Code, Grpc, Kind, code_of
 from kvnode.base.wire import protocol
 from kvnode.base.wire.protocol import BODIES, BodyTypes, FixedField
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.support.checkers import tables
 
 TYPES = {"u8": "uint8_t", "u16": "uint16_t", "u32": "uint32_t", "u64": "uint64_t",
@@ -103,7 +103,7 @@ def test_the_native_protocol_for_cython() -> None:
     lines += [f"    {limit.name} = {limit.value}" for limit in protocol.Limit]
     for name, fields in STRUCTS.items():
         lines += struct(name, fields)
-    tables.check(Path(kvnode._core.codec.__file__).with_name("native.pxd"), "constants", lines)
+    tables.check(Path(kvnode.net.__file__).with_name("native_messages.pxd"), "constants", lines)
 
 
 def test_codes_are_dense_and_have_a_text() -> None:

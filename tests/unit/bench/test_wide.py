@@ -9,8 +9,8 @@ from bench.sections import page_sections
 from bench.wide.dataset import Dataset
 from bench.wide.server import rows
 from bench.wide.server.connection import rpc_named
-from kvnode.api.http.application import Application
-from kvnode.api.rpc_table import RPCS
+from kvnode.server.gateway.handlers.rpc_table import RPCS
+from kvnode.server.gateway.http.application import Application
 from tests.support.config import load
 
 DATA = Dataset(seed=0, keys=1000)

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode.client.reads.folders import folder_entries
-from kvnode.client.reads.readable_keys import KeySpan
+from kvnode.client.browsing.folders import folder_entries
+from kvnode.client.browsing.readable_keys import KeySpan
 
 PAGE_KEYS = 1000
 

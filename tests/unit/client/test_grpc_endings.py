@@ -12,8 +12,8 @@ import pytest
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 
-from kvnode._core.client.grpc_calls import LOST, UNPROCESSED, GrpcCalls
 from kvnode.client.endpoints import Endpoint
+from kvnode.client.links.grpc_calls import LOST, UNPROCESSED, GrpcCalls
 from kvnode.client.links.grpc_channel import GrpcChannel
 from kvnode.loadgen.connections import GrpcLoadConnection
 from kvnode.loadgen.target import Target

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import REQUESTS, Kind
 from kvnode.base.errors import DecodeError
 from kvnode.client.result_base import encode
 from kvnode.client.results import RESULTS, RangePart, RangeResult, Result, TxnResult
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
+from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.support.faults.random_protobuf import corrupt_bytes, fill
 
 NATIVE = {

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from kvnode.client.browsing.readable_keys import EVERYTHING, KeySpan
 from kvnode.client.messages import prefix_range
-from kvnode.client.reads.readable_keys import EVERYTHING, KeySpan
 from kvnode.console.access import Access
 
 GRANTS = [

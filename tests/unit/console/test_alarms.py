@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.api.handlers.maintenance import alarm_text
-from kvnode.api.node import describe_stalls
 from kvnode.console.alarms import explain_alarms
 from kvnode.proto.rpc_pb2 import CORRUPT, NOSPACE
+from kvnode.server.gateway.context.node import describe_stalls
+from kvnode.server.gateway.handlers.maintenance import alarm_text
 from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, DiskSpace
 
 NAMES = {1: "a", 2: "b", 3: "c"}

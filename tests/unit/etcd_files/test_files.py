@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.meta_values import require_index_checksums
 from kvnode._core.mvcc.range_reader import RangeReader
@@ -21,6 +20,7 @@ from kvnode.base.trees import TREE_AUTH, TREE_LEASES
 from kvnode.client.reads.snapshot_download import save
 from kvnode.client.results import SnapshotPart
 from kvnode.etcd_files.buckets import fill_store, small_buckets
+from kvnode.etcd_files.exporter import Exporter
 from kvnode.etcd_files.wal import read_log
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.proto import kv_pb2

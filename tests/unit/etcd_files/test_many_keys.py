@@ -10,12 +10,12 @@ from tempfile import TemporaryFile
 
 import pytest
 
-from kvnode._core.etcd_files import key_sorter
-from kvnode._core.etcd_files.summary import summarize
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.codes import Kind
 from kvnode.etcd_files.buckets import fill_store
+from kvnode.etcd_snapshot import key_sorter
+from kvnode.etcd_snapshot.summary import summarize
 from kvnode.proto import kv_pb2, rpc_pb2
 from kvnode.storage import scrub
 from tests.ext.bolt_probe import build

@@ -11,11 +11,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode._core.etcd_files.history_filter import HistoryFilter
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.trees import TREE_META, TREE_REVS
 from kvnode.etcd_files import without_history
 from kvnode.etcd_files.buckets import fill_store
+from kvnode.etcd_files.history_filter import HistoryFilter
 from kvnode.proto.kv_pb2 import Event, KeyValue, Stamp
 from kvnode.proto.rpc_pb2 import WatchResponse
 from kvnode.restore_check import keys_of

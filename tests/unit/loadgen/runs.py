@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from kvnode._core.loadgen.tally import SAMPLE
 from kvnode.loadgen.api import LoadTest
 from kvnode.loadgen.recorder import Recorder
 from kvnode.loadgen.results import Case, Measurement, Run
+from kvnode.loadgen.sending.tally import SAMPLE
 from kvnode.loadgen.workload import Workload, read_workload
 
 PUT = read_workload("put")

@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from kvnode._core.loadgen.tally import SAMPLE, WRONG
 from kvnode.loadgen.api import LoadTest, compare
 from kvnode.loadgen.judging.objectives import parse_objectives
 from kvnode.loadgen.judging.verdicts import assess
@@ -36,6 +35,7 @@ from kvnode.loadgen.results import (
     new_histogram,
 )
 from kvnode.loadgen.runner import CapacitySearch, overview, sweep
+from kvnode.loadgen.sending.tally import SAMPLE, WRONG
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, read_workload
 from tests.unit.loadgen.runs import PUT, measurement, samples

@@ -15,12 +15,12 @@ import pytest
 import uvloop
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from kvnode._core.net.tls_transport import TlsTransport
 from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
 from kvnode.net.tls.certificates import PeerCertificates
 from kvnode.net.tls.contexts import new_context
 from kvnode.net.tls.handshake import CertificateError, HandshakeThreads, TlsHandshake
+from kvnode.net.tls.tls_transport import TlsTransport
 from tests.support.config import load
 from tests.support.faults.certificate_chains import shake
 from tests.support.servers.authority import Authority, Certificate
@@ -155,7 +155,7 @@ def test_a_handshake_that_has_begun_goes_first(
 def test_a_read_that_is_slow_to_decrypt_ends_the_turn_of_its_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode._core.net.tls_transport.SLOW_READ_SECONDS", 0.0)
+    monkeypatch.setattr("kvnode.net.tls.tls_transport.SLOW_READ_SECONDS", 0.0)
     ca = Authority(tmp_path)
     client, server = both_sides(ca, ca.member())
     shake(client, server)

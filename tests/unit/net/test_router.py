@@ -11,7 +11,7 @@ import pytest
 import zmq
 
 from kvnode.config.node_config import Config
-from kvnode.net.router import binding
+from kvnode.net.zeromq.router import binding
 from kvnode.server.supervisor import supervisor
 from tests.support.clients.zmtp import Raw
 
@@ -41,7 +41,7 @@ def test_this_libzmq_passes_the_check_which_leaves_nothing_open() -> None:
     """The supervisor forks afterwards."""
     script = """
 import os
-from kvnode.net.router import check_libzmq
+from kvnode.net.zeromq.router import check_libzmq
 before = [os.listdir(f"/proc/self/{name}") for name in ("fd", "task")]
 check_libzmq()
 assert before[0] == os.listdir("/proc/self/fd")

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.gateway.lease_calls import LeaseCalls
-from kvnode._core.http2.calls import CallTransport
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import DiskError
 from kvnode.base.trees import TREE_REVS
 from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.server.gateway.grpc.calls import CallTransport
+from kvnode.server.gateway.leases.lease_calls import LeaseCalls
 from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.layout import LOCK
 from kvnode.storage.reader_tables import COUNT, ReaderTableLinks, create_files, names_of

@@ -57,7 +57,7 @@ def test_core_must_not_import_upward(core: Path, suffix: str, text: str, name: s
         ("backup/a.py", "kvnode._core.mvcc.range_reader", "RangeReader"),
         ("_core/loadgen/a.pyx", "kvnode._core.state", "machine"),
         ("_core/gateway/a.pyx", "kvnode._core.client", "forks"),
-        ("server/a.py", "kvnode._core.loadgen.tally", "Tally"),
+        ("server/a.py", "kvnode.loadgen.sending.tally", "Tally"),
         ("server/a.py", "kvnode", "Client"),
     ],
 )

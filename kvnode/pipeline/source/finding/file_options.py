@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.pipeline.selection import is_required, unmatched_pattern
-from kvnode.pipeline.source.finding.ignoring import PathPatterns
+from kvnode.pipeline.source.ignoring import PathPatterns
 from kvnode.pipeline.source.options import OPTIONS_FILE, Shape, combine, overlay
 
 

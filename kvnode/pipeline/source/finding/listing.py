@@ -21,9 +21,9 @@ from kvnode.base.errors import command_line_text
 from kvnode.pipeline.errors import PipelineError, Problem, place
 from kvnode.pipeline.selection import is_required, unmatched_pattern
 from kvnode.pipeline.source.finding.file_options import FileOptions
-from kvnode.pipeline.source.finding.ignoring import IgnoreRules, PathPatterns, ignore_pattern
 from kvnode.pipeline.source.finding.search import FileFinder, Found, options_files, unreadable
 from kvnode.pipeline.source.finding.swapped_links import SourceLinks
+from kvnode.pipeline.source.ignoring import IgnoreRules, PathPatterns, ignore_pattern
 from kvnode.pipeline.source.options import (
     OPTIONS_FILE,
     STDIN,

@@ -24,8 +24,8 @@ from kvnode.base.files.folders import LOST_AND_FOUND
 from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.source.decoding import other_formats
-from kvnode.pipeline.source.finding.ignoring import IgnoreRules
 from kvnode.pipeline.source.finding.swapped_links import SourceLinks
+from kvnode.pipeline.source.ignoring import IgnoreRules
 from kvnode.pipeline.source.options import NO_OPTIONS, OPTIONS_FILE, Shape
 
 _OWN_FILE = re.compile(r"\.kvnode(\..*|[-_]?ignore|rc)?", re.IGNORECASE)

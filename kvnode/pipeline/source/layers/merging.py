@@ -21,7 +21,7 @@ from kvnode.pipeline.formats.tree_keys import Layout
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.source.layers.levels import Entry, Level, levels_of
 from kvnode.pipeline.source.outline import INDEX, indexed_lists
-from kvnode.pipeline.source.parsing.parsed_files import Document
+from kvnode.pipeline.source.parsed_files import Document
 from kvnode.pipeline.source.records.settings import Setting
 
 Parts = tuple[bytes, ...]

@@ -6,7 +6,7 @@ forwarded, and a promoted learner has refused the first requests. So the leader 
 *notice* before it proposes the change:
 
     leader --CHANGE_NOTICE--> the member's consensus --> each of its gateways, which prepares
-    leader <-CHANGE_PREPARED- the member's consensus <-- (server/gateway/change_preparation)
+    leader <-CHANGE_PREPARED- the member's consensus <-- (server/gateway/member/change_preparation)
 
 The leader waits only briefly, because the member may be dead. A member with a hung process confirms
 at once, because it could never finish preparing. The preparation ends by itself, because the change

@@ -9,33 +9,33 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from kvnode._core.admission.admission import Admission
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE
-from kvnode.api.node import Caller
 from kvnode.base.auth_epoch import auth_revision_of
 from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.config.node_config import Config
+from kvnode.server.gateway.admission.admission import Admission
 from kvnode.server.gateway.auth.login_queue import LoginAttempt
 from kvnode.server.gateway.auth.passwords import BYTES_MAX, PasswordHasher
 from kvnode.server.gateway.auth.simple_tokens import SimpleTokens
 from kvnode.server.gateway.auth.stored_users import StoredUsers
-from kvnode.server.gateway.cluster_view import ClusterView
-from kvnode.server.gateway.database_view import DatabaseView
+from kvnode.server.gateway.context.cluster_view import ClusterView
+from kvnode.server.gateway.context.database_view import DatabaseView
+from kvnode.server.gateway.context.node import Caller
+from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.gateway.load.rate_limits import RateLimits
-from kvnode.server.gateway.requests.own_requests import OwnRequests
-from kvnode.server.gateway.requests.request_log import RequestLog
-from kvnode.server.gateway.turns import TurnScheduler
+from kvnode.server.gateway.responses.request_log import RequestLog
+from kvnode.server.gateway.writes.own_requests import OwnRequests
 
 if TYPE_CHECKING:
     from kvnode.server.gateway.auth.jwt_tokens import SignedTokens
 
 
 class Authenticator(StoredUsers):
-    """Implements `api.node.UserDirectory`, which documents the methods."""
+    """Implements `context.node.UserDirectory`, which documents the methods."""
 
     def __init__(
         self,

@@ -24,12 +24,12 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 
-from kvnode._core.admission.admission import Admission, Login
 from kvnode.base.auth_epoch import auth_revision_of
 from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.file_state import file_state
 from kvnode.base.text.durations import parse_duration
+from kvnode.server.gateway.admission.admission import Admission, Login
 from kvnode.server.gateway.auth.stored_users import StoredUsers
 
 log = logging.getLogger("gateway")

@@ -22,13 +22,13 @@ import math
 import secrets
 from collections.abc import Callable, Sequence
 
-from kvnode._core.admission.admission import Admission, Login
 from kvnode._core.auth.records import TOKEN, decode_token
 from kvnode.base.codes import USER_UNRESOLVED, Code, Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.admission.admission import Admission, Login
 from kvnode.server.gateway.auth.stored_users import StoredUsers
-from kvnode.server.gateway.cluster_view import ClusterView
-from kvnode.server.gateway.requests.own_requests import OwnRequests
+from kvnode.server.gateway.context.cluster_view import ClusterView
+from kvnode.server.gateway.writes.own_requests import OwnRequests
 
 TTL_DEFAULT = 300.0
 TICKS_PER_TTL = 16

@@ -15,11 +15,11 @@ from kvnode._core.auth.records import (
     number_key,
     records_end,
 )
-from kvnode.api.node import NumberedUser
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.base.trees import TREE_AUTH
 from kvnode.proto import auth_pb2 as authpb
-from kvnode.server.gateway.database_view import DatabaseView
+from kvnode.server.gateway.context.database_view import DatabaseView
+from kvnode.server.gateway.context.node import NumberedUser
 
 
 class StoredUsers:

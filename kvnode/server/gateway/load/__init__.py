@@ -1,1 +1,1 @@
-"""The load per client, rate limits, and queries of all gateways. Compiled: _core/load."""
+"""The load per client, rate limits, and queries of all gateways."""

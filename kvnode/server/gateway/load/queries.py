@@ -24,8 +24,6 @@ from functools import partial
 from google.protobuf.message import DecodeError
 
 from kvnode._core.shared import connection_errors
-from kvnode.api.handlers.load import limit_problem
-from kvnode.api.node import Caller, Done, NodeInterface
 from kvnode.base.codes import Code, Kind
 from kvnode.base.connections.source_address import maybe_host
 from kvnode.base.errors import PeerError
@@ -35,9 +33,11 @@ from kvnode.base.text.log_text import log_text
 from kvnode.net.frames import Frame, LoadAnswer, LoadQuery
 from kvnode.net.members import Member
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.context.node import Caller, Done, NodeInterface
+from kvnode.server.gateway.context.turns import TurnScheduler
+from kvnode.server.gateway.handlers.load import limit_problem
 from kvnode.server.gateway.load.rate_limits import Label, Target
 from kvnode.server.gateway.load.tables import LoadTables, client_rows
-from kvnode.server.gateway.turns import TurnScheduler
 
 ANSWER_SECONDS = 1.5  # a native client would resend its request after two seconds
 PAUSE_SECONDS = 0.2

@@ -36,15 +36,15 @@ from functools import partial
 from itertools import count
 from typing import NamedTuple
 
-from kvnode._core.gateway.deadlines import Deadlines
 from kvnode._core.shared import connection_errors
 from kvnode._core.shared.refusals import report_refused_call
-from kvnode.api.node import Caller
 from kvnode.base import limits
 from kvnode.base.connections.source_address import UNIX_HOST, host_of
 from kvnode.base.text.log_text import log_text
 from kvnode.config.node_config import Config
-from kvnode.server.gateway.turns import Hook, TurnScheduler
+from kvnode.server.gateway.context.deadlines import Deadlines
+from kvnode.server.gateway.context.node import Caller
+from kvnode.server.gateway.context.turns import Hook, TurnScheduler
 
 log = logging.getLogger("gateway")
 

@@ -1,4 +1,4 @@
-"""The recent load of one gateway, and its report. `_core/load` does the counting.
+"""The recent load of one gateway, and its report. `admission/load_meter` does the counting.
 
 `kvnode top` shows which clients and keys cause the load. Clients are counted exactly, with a row
 for each *label*: a user, an address, and the name that the client gives itself. Keys are too many
@@ -25,14 +25,14 @@ from heapq import nlargest
 from itertools import chain
 from typing import NamedTuple, TypeVar
 
-from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.load.load_meter import Row
-from kvnode.api.node import Caller
 from kvnode.base.codes import USER_OLD
 from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_name, author_of
 from kvnode.base.limits import LOAD_CLIENTS_MAX, LOAD_NAMES_MAX, LOAD_ROWS_PER_COLUMN
 from kvnode.base.text.log_text import log_text
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.admission.load_meter import Row
+from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
+from kvnode.server.gateway.context.node import Caller
 from kvnode.server.gateway.load.rate_limits import Label, RateLimits
 
 OTHERS = b"(others)"

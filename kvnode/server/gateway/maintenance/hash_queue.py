@@ -24,11 +24,11 @@ from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import HASHING, gateway_slot
 from kvnode._core.shared.work import work_done
-from kvnode.api.node import Caller, HashDone, HashOfKeys
 from kvnode.base.codes import Code
 from kvnode.base.system.clock import monotonic_us
-from kvnode.server.gateway.database_view import DatabaseView
-from kvnode.server.gateway.turns import TurnScheduler
+from kvnode.server.gateway.context.database_view import DatabaseView
+from kvnode.server.gateway.context.node import Caller, HashDone, HashOfKeys
+from kvnode.server.gateway.context.turns import TurnScheduler
 
 HASH_WORK = 5_000  # in units of 100 ns, so half of the millisecond that a step may take
 ATTEMPTS_MAX = 10

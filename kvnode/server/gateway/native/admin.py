@@ -17,27 +17,27 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Any
 
-from kvnode._core.admission.admission import Admission
-from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.gateway.lease_calls import LeaseCalls
-from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.shared import connection_errors
 from kvnode._core.shared.metrics import native_path
 from kvnode._core.shared.work import QUEUE_SHARE, count_python_call, work_done
-from kvnode.api.routes import NATIVE_HANDLERS, serve_native
 from kvnode.base.codes import NEEDS, REQUESTS, Code, Kind, Need
 from kvnode.base.connections.authors import ClientIdentity
 from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.system.clock import monotonic_us
-from kvnode.server.gateway.member import LocalMember
+from kvnode.server.gateway.admission.admission import Admission
+from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
+from kvnode.server.gateway.handlers.routes import NATIVE_HANDLERS, serve_native
+from kvnode.server.gateway.leases.lease_calls import LeaseCalls
+from kvnode.server.gateway.leases.lease_service import FRAME_OF
+from kvnode.server.gateway.member.local_member import LocalMember
 from kvnode.server.gateway.native.hello import HelloExchange, close_after_bug, guard_connection
+from kvnode.server.gateway.native.native_connections import NativeConnections
 from kvnode.server.gateway.native.waiting_requests import (
     WAITING_KINDS,
     ConnectionKey,
     WaitingRequests,
 )
-from kvnode.server.gateway.requests.lease_service import FRAME_OF
-from kvnode.server.gateway.requests.slow_log import SlowLog
+from kvnode.server.gateway.responses.slow_log import SlowLog
 
 TURN_REQUESTS = 64  # per connection
 # Looking these up for each request would be slow.

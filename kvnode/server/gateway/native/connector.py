@@ -10,8 +10,8 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
-from kvnode._core.gateway.native_sockets import NativeSockets, RouterEnd
 from kvnode.base.connections.source_address import SocketAddress
+from kvnode.server.gateway.native.native_sockets import NativeSockets, RouterEnd
 
 OPENING_MAX = 32
 

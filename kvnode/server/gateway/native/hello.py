@@ -16,11 +16,8 @@ from functools import partial
 from google.protobuf.message import DecodeError
 
 from kvnode import __version__
-from kvnode._core.admission.admission import Login
-from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE
-from kvnode.api.node import Caller
 from kvnode.base.codes import USER_INVALID, USER_NOBODY, USER_OLD, Code, Kind
 from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.limits import SESSION_WINDOW
@@ -29,7 +26,10 @@ from kvnode.base.text.phrases import SEES_NO_LEADER
 from kvnode.base.wire.protocol import VERSION, Limit
 from kvnode.net.native import ITEM_BYTES
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.server.gateway.member import LocalMember
+from kvnode.server.gateway.admission.admission import Login
+from kvnode.server.gateway.context.node import Caller
+from kvnode.server.gateway.member.local_member import LocalMember
+from kvnode.server.gateway.native.native_connections import NativeConnections
 from kvnode.server.gateway.native.waiting_requests import WaitingRequests
 
 CLIENT_NAME_CHARS_MAX = 64

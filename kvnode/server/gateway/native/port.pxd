@@ -3,8 +3,8 @@
 cimport cython
 from libc.stdint cimport uint64_t
 
-from kvnode.server.gateway.requests.open_proposals cimport OpenProposals
-from kvnode.server.gateway.turns cimport TurnScheduler
+from kvnode.server.gateway.context.turns cimport TurnScheduler
+from kvnode.server.gateway.writes.open_proposals cimport OpenProposals
 
 cdef dict armed
 cdef object monotonic_ns, work_done

@@ -1,8 +1,8 @@
 """The native port of a gateway: the ROUTER socket of --listen-zmq-urls and its connections.
 
-This module decides when the socket is read. In `_core/gateway`, `native_sockets` carries each TCP
+This module decides when the socket is read. `native_sockets` carries each TCP
 connection to the ROUTER, `native_requests` parses the messages, and `native_connections` sends the
-responses. `admin` handles the handshake. `etcd_port/listener` accepts the connections.
+responses. `admin` handles the handshake. `ports/listener` accepts the connections.
 
 The gateway is *overloaded* while too many requests have no result yet.
 
@@ -20,21 +20,21 @@ from time import monotonic_ns
 
 import zmq
 
-from kvnode._core.gateway.native_connections import NativeConnections
-from kvnode._core.gateway.native_requests import NativeRequests
-from kvnode._core.gateway.native_sockets import NativeSockets
-from kvnode._core.gateway.native_streams import NativeStreams
 from kvnode._core.shared import metrics
 from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.system.clock import monotonic_us
-from kvnode.net.router import binding, remove_receive_limit
-from kvnode.net.zmq_library import functions
+from kvnode.net.zeromq.router import binding, remove_receive_limit
+from kvnode.net.zeromq.zmq_library import functions
+from kvnode.server.gateway.context.turns import TurnScheduler
+from kvnode.server.gateway.member.paths import RequestPaths
 from kvnode.server.gateway.native.admin import NativeAdmin
 from kvnode.server.gateway.native.connector import RouterConnector
 from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
-from kvnode.server.gateway.requests.paths import RequestPaths
-from kvnode.server.gateway.turns import TurnScheduler
+from kvnode.server.gateway.native.native_connections import NativeConnections
+from kvnode.server.gateway.native.native_requests import NativeRequests
+from kvnode.server.gateway.native.native_sockets import NativeSockets
+from kvnode.server.gateway.native.native_streams import NativeStreams
 
 SWEEP_SECONDS = 1.0
 REASSURE_SECONDS = 0.1  # a binding's ZMTP heartbeats may have a timeout of well below a second

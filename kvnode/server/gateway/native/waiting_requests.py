@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 
-from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.shared.refusals import NO_MEMORY, report_ended_client
 from kvnode.base.codes import Code, Kind
+from kvnode.server.gateway.native.native_connections import NativeConnections
 
 WAITING_KINDS = {
     Kind.AUTHENTICATE,

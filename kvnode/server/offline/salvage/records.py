@@ -18,8 +18,6 @@ from hashlib import sha256
 from itertools import islice
 from pathlib import Path
 
-from kvnode._core.etcd_files.history_filter import HistoryFilter
-from kvnode._core.etcd_files.importer import Importer
 from kvnode._core.mvcc.meta_values import last_compaction, put_compaction, stored_revision
 from kvnode._core.mvcc.records import split_record_key
 from kvnode._core.state.stored_records import (
@@ -36,6 +34,8 @@ from kvnode.base.errors import CorruptionError
 from kvnode.base.files.folders import scratch
 from kvnode.base.text.key_names import name_of
 from kvnode.base.trees import TREE_KEYS, TREE_METADATA, TREE_REVS, TREE_STAMPS, TREE_TAILS
+from kvnode.etcd_files.history_filter import HistoryFilter
+from kvnode.etcd_files.importer import Importer
 from kvnode.proto.kv_pb2 import KeyValue
 from kvnode.server.offline.salvage.report import SalvageReport
 from kvnode.server.offline.salvage.trees import TreeCopy

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from kvnode._core.codec.envelope import build_batch, merge
-from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.mvcc.revision_set import RevisionSet
 from kvnode._core.mvcc.revision_times import RevisionFinder
@@ -27,6 +26,7 @@ from kvnode.base.limits import AUTHORS_MAX, MESSAGE_BYTES_MAX
 from kvnode.base.trees import TREE_META, TREE_REVS, TREE_STAMPS
 from kvnode.base.wire.change_head import CHANGE_REPLACES
 from kvnode.etcd_files.buckets import fill_store, small_buckets
+from kvnode.etcd_files.exporter import Exporter
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto.kv_pb2 import KeyValue, Stamp
 from tests.ext import codec_probe

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode._core.shared import counters as slots
 from kvnode._core.shared.counters import READING, gateway_slot
-from tests.unit.core.gateway.one_member import new_counters
+from tests.unit.server.gateway.one_member import new_counters
 
 GATEWAYS_MAX = 64
 RECORD = range(READING, gateway_slot(READING, 1))

@@ -14,7 +14,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.work import STEP_SHARE
@@ -23,6 +22,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.trees import TREE_KEYS, TREE_LEASE_KEYS, TREE_REVS
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.storage.scrub import ScanTotals, scan
 from tests.differential.generator import Op, is_read_only_txn
 from tests.differential.large_store import LargeStoreGenerator, numbered_key
@@ -48,8 +48,8 @@ from tests.support.faults import work_clocks
 from tests.support.faults.work_clocks import Clock, using
 from tests.support.in_memory import watching
 from tests.support.in_memory.state_machine import LogMaker, Pair, contents, encode_entry, run
-from tests.unit.core.gateway.lease_users import AL, EMPTY, FORBIDDEN, LARGE, ROOT, Leases
-from tests.unit.core.gateway.one_member import CLUSTER, Call, OneMember
+from tests.unit.server.gateway.leases.lease_users import AL, EMPTY, FORBIDDEN, LARGE, ROOT, Leases
+from tests.unit.server.gateway.one_member import CLUSTER, Call, OneMember
 
 SEED = int(os.environ.get("KVNODE_SEED", "1"))
 TURNS_MAX = 200_000

@@ -22,8 +22,8 @@ from tests.oracle.requests import Compact, Compare, LeaseGrant, Put, PutBatch, R
 from tests.oracle.watch import WatchSpec
 from tests.support.in_memory.state_machine import run
 from tests.support.in_memory.watching import Client, Site
-from tests.unit.core.gateway.lease_users import AL, Leases
-from tests.unit.core.gateway.one_member import CLUSTER, OneMember
+from tests.unit.server.gateway.leases.lease_users import AL, Leases
+from tests.unit.server.gateway.one_member import CLUSTER, OneMember
 
 KEYS = [b"a/%03d" % number for number in range(200)]
 LEASE = 7

@@ -9,9 +9,9 @@ import pytest
 
 from kvnode.base.integer_types import MemberID
 from kvnode.raft.configuration import Configuration
-from kvnode.server.consensus.catch_up import log_retention
-from kvnode.server.consensus.catch_up.log_retention import LogRetention
+from kvnode.server.consensus import log_retention
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
+from kvnode.server.consensus.log_retention import LogRetention
 from kvnode.server.consensus.member_links import ABSENT_SECONDS, MemberLinks
 from tests.support.in_memory.logs import entries, make, reopen, save
 from tests.support.in_memory.memory_disk import MemDisk

@@ -333,12 +333,14 @@ def test_http_pages_load_after_start_up_and_before_any_request(
     """Otherwise either the start or the first /health would wait for the imports."""
     loaded = threading.Event()
     monkeypatch.setattr(
-        "kvnode.api.http.server.HttpServer._import_application", lambda _: loaded.set()
+        "kvnode.server.gateway.http.server.HttpServer._import_application", lambda _: loaded.set()
     )
     assert gateway.turns.loop.run_until_complete(asyncio.to_thread(loaded.wait, 20))
 
 
 def test_http_pages_import_no_large_library() -> None:
-    code = "import sys, kvnode.api.http.application, kvnode.api.http.http1; print(*sys.modules)"
+    code = (
+        "import sys; from kvnode.server.gateway.http import application, http1; print(*sys.modules)"
+    )
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60).split()
     assert not {"prometheus_client", "uvicorn", "websockets"} & set(loaded)

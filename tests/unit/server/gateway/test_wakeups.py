@@ -15,8 +15,8 @@ import pytest
 
 from kvnode.base.codes import Kind
 from kvnode.server.gateway.gateway import Gateway
+from kvnode.server.gateway.leases.lease_service import GATHER_SECONDS
 from kvnode.server.gateway.native.admin import TURN_REQUESTS
-from kvnode.server.gateway.requests.lease_service import GATHER_SECONDS
 from tests.support.clients.binding import PING, put
 from tests.support.in_memory.gateway import Applier, applier, gateway, store
 from tests.support.in_memory.native_client import NativeClient

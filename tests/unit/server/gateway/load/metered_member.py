@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from google.protobuf.message import Message
 
-from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
-from kvnode._core.gateway.watch_calls import WatchCalls
-from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.base.codes import Kind
 from kvnode.base.limits import MIB
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.admission.memory_accounts import AccountHolder, MemoryAccounts
+from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.gateway.load.rate_limits import RateLimits
 from kvnode.server.gateway.load.tables import LoadTables
-from kvnode.server.gateway.turns import TurnScheduler
-from tests.unit.core.gateway.one_member import OneMember
+from kvnode.server.gateway.watches.watch_calls import WatchCalls
+from kvnode.server.gateway.watches.watch_hub import WatchHub
+from tests.unit.server.gateway.one_member import OneMember
 
 HOST = "10.0.0.1"
 

@@ -7,7 +7,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.api.handlers.load import limit_problem
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import COMPACTION_WORK, DEFRAG_WORK_PER_SECOND
 from kvnode.cli.output.load_table import limit_line
@@ -15,6 +14,7 @@ from kvnode.client.load import ClientLoad, ClusterLoad, decode_load, grouped, le
 from kvnode.net.frames import Frame, LoadQuery
 from kvnode.net.members import Member
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.handlers.load import limit_problem
 from kvnode.server.gateway.load.queries import ANSWER_SECONDS, WAITING_MAX, LoadQueries
 from kvnode.server.gateway.load.tables import OTHERS
 from tests.unit.server.gateway.load.metered_member import HOST, MeteredMember

@@ -7,7 +7,6 @@ from unittest.mock import Mock
 import pytest
 from google.protobuf.message import Message
 
-from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode.base.codes import Code, Grpc, Kind
 from kvnode.base.connections.authors import author_of
 from kvnode.base.connections.source_address import maybe_host
@@ -15,6 +14,7 @@ from kvnode.base.limits import COMPACTION_WORK, KIB, RATE_LIMIT_REQUEST_BYTES, R
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.load.rate_limits import Target
 from tests.support.clients.h2_client import Pair, message
 from tests.unit.server.gateway.load.metered_member import HOST, ClientCall, MeteredMember

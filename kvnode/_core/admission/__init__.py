@@ -1,1 +1,0 @@
-"""Who sends a request, and whether they have memory left. Python: server/gateway."""

@@ -1,1 +1,0 @@
-"""The client's gRPC calls, and its count of forks. Python: client."""

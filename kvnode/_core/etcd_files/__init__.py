@@ -1,1 +1,0 @@
-"""Reads and writes etcd's bbolt files, and converts their buckets. Python: etcd_files."""

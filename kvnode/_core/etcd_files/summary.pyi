@@ -1,6 +1,0 @@
-from typing import BinaryIO
-
-from kvnode._core.etcd_files.bolt_reader import BoltReader
-
-def summarize(file: BoltReader, key_file: BinaryIO) -> tuple[int, int, int]: ...
-def newest_revision(file: BoltReader) -> int: ...

@@ -1,1 +1,0 @@
-"""gRPC over HTTP/2: connections, streams and calls. Python: api."""

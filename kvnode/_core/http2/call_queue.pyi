@@ -1,6 +1,0 @@
-from collections.abc import Callable
-
-from kvnode._core.admission.memory_accounts import MemoryAccounts
-
-class CallQueue:
-    def __init__(self, accounts: MemoryAccounts, evict: Callable[[], object]) -> None: ...

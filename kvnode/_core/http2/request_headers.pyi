@@ -1,4 +1,0 @@
-from kvnode._core.http2.call_input import CallInput
-
-class RequestHeaders:
-    def __init__(self, call_input: CallInput, size_max: int) -> None: ...

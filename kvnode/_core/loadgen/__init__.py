@@ -1,1 +1,0 @@
-"""The work of `kvnode bench` for each request. Python: loadgen."""

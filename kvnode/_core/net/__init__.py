@@ -1,1 +1,0 @@
-"""The event loop, the links between processes and members, and TLS records. Python: net."""

@@ -1,4 +1,0 @@
-"""Turns stored revisions into each watcher's events.
-
-Python: server/gateway/requests/watch_service.py.
-"""

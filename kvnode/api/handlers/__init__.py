@@ -1,1 +1,0 @@
-"""The RPCs that Python serves, one module for each service. `api/routes` registers them."""

@@ -1,0 +1,1 @@
+"""Lists the keys like folders, for `kvnode ls` and the console."""

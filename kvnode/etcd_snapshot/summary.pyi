@@ -1,0 +1,6 @@
+from typing import BinaryIO
+
+from kvnode.etcd_snapshot.bolt_reader import BoltReader
+
+def summarize(file: BoltReader, key_file: BinaryIO) -> tuple[int, int, int]: ...
+def newest_revision(file: BoltReader) -> int: ...

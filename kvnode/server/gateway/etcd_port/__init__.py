@@ -1,1 +1,0 @@
-"""The ports for etcd's clients, which speak gRPC and HTTP."""

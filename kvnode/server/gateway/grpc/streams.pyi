@@ -1,0 +1,36 @@
+from collections.abc import Callable
+from typing import Final
+
+from kvnode.base.connections.authors import ClientIdentity
+from kvnode.server.gateway.admission.admission import Admission
+from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
+from kvnode.server.gateway.admission.request_reports import RequestReports
+from kvnode.server.gateway.grpc.calls import CallTransport
+from kvnode.server.gateway.grpc.routes import RouteTable
+
+class Streams(CallTransport):
+    accounts: Final[MemoryAccounts]
+    routes: Final[RouteTable]
+    reports: Final[RequestReports]
+    admission: Final[Admission]
+    max_message_bytes: Final[int]
+    has_leader: Final[bool]
+    on_work: Callable[[], object] | None
+    def __init__(
+        self,
+        *,
+        accounts: MemoryAccounts,
+        admission: Admission | None = None,
+        max_message_bytes: int = ...,
+    ) -> None: ...
+    @property
+    def open_streams(self) -> int: ...
+    def set_leader(self, has: bool, end_streams: bool = True) -> None: ...
+    def end_streams(self, status: int, text: str) -> None: ...
+    def count_replay(self, call: dict[str, int], size: int, work: int) -> None: ...
+    def close_calls(self, status: int, text: str = "") -> None: ...
+    def accept_calls(self) -> None: ...
+    def check(self) -> None: ...
+    def set_clock(self, us: int) -> None: ...
+    def set_slow(self, us: int) -> None: ...
+    def take_slow(self) -> tuple[list[tuple[str, int, int, ClientIdentity]], int]: ...

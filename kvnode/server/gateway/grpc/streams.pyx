@@ -1,0 +1,667 @@
+# distutils: language = c++
+"""The table of gRPC streams: it opens calls, queues their output, and ends them.
+
+This is the lowest layer of the gRPC server. It deals in messages and statuses. `session` carries
+them over HTTP/2, and `python_calls` within the process. It is not thread-safe. `call_input` passes
+a call's input to its method. The method's output waits in the stream until a flush takes it.
+
+An *upcall*, such as on_open, tells a method about its call (`calls`). CallPhase in stream_state.pxd
+shows a call's life cycle. `is_open` holds until the call finishes or is reset. A *long message* has
+its size announced first, and is then supplied in chunks, as for a large Range. `long_left` counts
+the bytes that it still lacks.
+
+Invariants:
+  1. A stream's output is one queue of segments. Its own bytes are in `out`, and shared bytes are
+     referenced. `queued` is their total.
+  2. A stream is full when it has queued the room that the accounts give it. on_space follows once
+     three quarters of that room are free.
+  3. Everything that a stream holds is charged to its client's account until it is released.
+  4. on_gone follows on_open exactly once, unless the method calls `finish` first.
+"""
+
+from collections import defaultdict
+
+from libc.stdint cimport UINT64_MAX
+from libc.stdlib cimport malloc
+from libc.string cimport memcpy, memset
+
+from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_u8
+from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
+from kvnode._core.shared.work cimport WORK_PYTHON, count_work
+from kvnode.server.gateway.admission.memory_accounts cimport (
+    LARGE_READ,
+    NODE_ACCOUNT,
+    REFUSE,
+    STREAM,
+    STREAM_ROOM,
+    client_of,
+)
+from kvnode.server.gateway.grpc.calls cimport (
+    GRPC_CANCELLED,
+    GRPC_CODES,
+    GRPC_DEADLINE_EXCEEDED,
+    GRPC_OK,
+    GRPC_RESOURCE_EXHAUSTED,
+    GRPC_UNAVAILABLE,
+    GRPC_UNIMPLEMENTED,
+    GRPC_UNKNOWN,
+    PREFIX_BYTES,
+    shared_drop,
+    status_of,
+)
+from kvnode.server.gateway.grpc.stream_state cimport (
+    CALL_FINISHED,
+    CALL_NEW,
+    CALL_RESET,
+    CALL_RUNNING,
+    CALL_TRUNCATED,
+    CALL_UNUSED,
+    CallState,
+    Segment,
+    is_unary,
+    reserve_output,
+    write_prefix,
+)
+
+from kvnode._core.shared import metrics
+from kvnode._core.shared.refusals import report_refused_call
+
+cdef enum:
+    KEEP_BYTES = 4096  # an empty buffer up to this size is kept for reuse
+    KEEP_OUTPUT_BYTES = 65536  # the same for the output of a call that is still open
+    FEW_STREAMS = 64  # with more open calls than this, their buffers are kept small
+    SLACK_MAX = 3  # such a buffer may be this many times the size of its unsent bytes
+    KEEP_STREAMS = 2048  # at most this many unused streams keep their buffers
+    STREAM_BYTES = 2048  # the fixed cost of a call here, in nghttp2 and in its method
+    SLOW_MAX = 64
+    LATE_PART = 10  # a call that is abandoned in the last tenth of its timeout has timed out
+    LATE_TIMEOUT_US_MIN = 950000  # 1 s, less the time that the client took to send the call
+
+cdef Counter RPCS_STARTED = metrics.RPCS_STARTED
+cdef Counter RPCS_HANDLED = metrics.RPCS_HANDLED
+cdef Counter MESSAGES_SENT = metrics.MESSAGES_SENT
+cdef Counter GRPC_SENT_BYTES = metrics.GRPC_SENT_BYTES
+cdef Histogram RPC_TIME = metrics.RPC_TIME
+cdef size_t NO_RPC = metrics.NO_RPC
+
+
+cdef void clear_buffers(Stream *stream, size_t keep) noexcept:
+    """Empties a stream's buffers and frees those larger than `keep` bytes."""
+    for segment in stream.segments:
+        if segment.shared != NULL and segment.n:
+            shared_drop(segment.shared)
+    stream.segments.clear()
+    if stream.segments.capacity() * sizeof(Segment) > keep:
+        stream.segments.shrink_to_fit()
+    kv_buf_trim(&stream.input, keep)
+    kv_buf_trim(&stream.metadata, keep)
+    kv_buf_trim(&stream.out, keep)
+    kv_buf_trim(&stream.text, keep)
+
+
+cdef void trim_output(Stream *stream, bint is_in_burst) noexcept:
+    """Frees the space of sent output, for which nobody is charged. A few streams may keep some."""
+    cdef size_t unsent = stream.out.n - stream.out_at
+    cdef size_t keep = STREAM_ROOM if stream.long_left else KEEP_OUTPUT_BYTES
+    cdef uint8_t *smaller
+    if unsent == 0:
+        stream.out_at = 0
+        kv_buf_trim(&stream.out, KEEP_BYTES if is_in_burst else keep)
+    elif is_in_burst and stream.out.cap > KEEP_BYTES + SLACK_MAX * unsent:
+        # Most of the buffer is unused, so the unsent bytes move into one that just fits them.
+        smaller = <uint8_t *> malloc(unsent)
+        if smaller != NULL:
+            memcpy(smaller, stream.out.p + stream.out_at, unsent)
+            kv_buf_free(&stream.out)
+            stream.out = kv_buf(p=smaller, n=unsent, cap=unsent, err=0)
+            stream.out_at = 0
+
+
+cdef int check_output(Stream *stream) except -1:
+    """Asserts invariant 1."""
+    cdef size_t own = 0, shared = 0
+    for segment in stream.segments:
+        if segment.shared == NULL:
+            own += segment.n
+        else:
+            shared += segment.n
+    assert not stream.in_message, "a message was never ended"
+    assert stream.queued == own + shared
+    assert stream.out.n - stream.out_at == own
+    return 0
+
+
+cdef class Streams(CallTransport):
+    """The streams of a gateway. `on_work` is called when a flush is needed."""
+
+    def __cinit__(
+        self,
+        *,
+        MemoryAccounts accounts not None,
+        Admission admission=None,
+        uint64_t max_message_bytes=2 << 20,
+        **_,
+    ):
+        self.accounts = accounts
+        self.admission = Admission() if admission is None else admission
+        self.max_message_bytes = max_message_bytes
+        self.has_leader = True
+        self.routes = RouteTable()
+        self.slow_calls = []
+        self.reports = RequestReports()
+
+    def __dealloc__(self):
+        cdef Stream *stream
+        for stream in self.streams:
+            clear_buffers(stream, keep=0)
+            del stream
+        kv_buf_free(&self.discarded)
+
+    cdef uint64_t now(self) noexcept:
+        return self.fixed_us or meter_now_ns() // 1000
+
+    def set_clock(self, uint64_t us) -> None:
+        """Fixes the time at `us`, for tests. 0 restores the real clock."""
+        self.fixed_us = us
+
+    # --- which calls are accepted ---------------------------------------------------------------
+
+    def set_leader(self, bint has, bint end_streams=True) -> None:
+        """Records whether this member knows a leader.
+
+        Without one, new calls that require a leader are refused. With `end_streams`, so are the
+        open streaming calls that require one.
+        """
+        cdef Stream *stream
+        self.has_leader = has
+        if not has and end_streams:
+            for i in range(self.streams.size()):  # an upcall may add streams
+                stream = self.streams[i]
+                is_running = stream.phase == CALL_RUNNING
+                if is_running and stream.needs_leader and not is_unary(stream.route):
+                    self.refuse(stream, GRPC_UNAVAILABLE, b"etcdserver: no leader")
+
+    def close_calls(self, int status, str text="") -> None:
+        """Refuses new calls and ends open streams with this status, until `accept_calls`."""
+        self.closed_status = status
+        self.closed_text = text.encode()
+        self.end_streams(status, text)
+
+    def accept_calls(self) -> None:
+        """Undoes `close_calls`."""
+        self.closed_status = GRPC_OK
+
+    def end_streams(self, int status, str text not None) -> None:
+        """Ends the client-streaming calls, such as watches, which never end by themselves."""
+        cdef Stream *stream
+        for i in range(self.streams.size()):  # an upcall may add streams
+            stream = self.streams[i]
+            is_running = stream.phase == CALL_RUNNING
+            if is_running and stream.route.client_streams and not stream.route.raw:
+                self.refuse(stream, status, text.encode())
+
+    # --- the table ------------------------------------------------------------------------------
+
+    @property
+    def open_streams(self) -> int:
+        """The number of streams in use."""
+        return self.streams.size() - self.unused.size()
+
+    def check(self) -> None:
+        """Asserts invariants 1 and 3, and that the lists match the streams' flags. For tests."""
+        cdef Stream *stream
+        unused = {stream.call.number for stream in self.unused}
+        touched = {stream.call.number for stream in self.touched}
+        unblocked = {stream.call.number for stream in self.unblocked}
+        in_bytes = defaultdict(int)  # by account
+        out_bytes = defaultdict(int)
+        assert <size_t> len(unused) == self.unused.size(), "a stream was released twice"
+        for stream in self.streams:
+            assert (stream.phase == CALL_UNUSED) == (stream.call.number in unused)
+            assert stream.touched == (stream.call.number in touched)
+            assert stream.unblocked == (stream.call.number in unblocked)
+            check_output(stream)
+            if stream.phase != CALL_UNUSED:
+                number = stream.account.number
+                in_bytes[number] += stream.charged + stream.input.n
+                out_bytes[number] += stream.queued
+                assert in_bytes[number] <= stream.account.in_bytes, "input is not charged"
+                assert out_bytes[number] <= stream.account.out_bytes, "output is not charged"
+
+    cdef Stream *new_stream(self, Account *account) except NULL:
+        cdef Stream *stream
+        if self.unused.empty():
+            stream = new Stream()
+            stream.call.number = <uint32_t> self.streams.size()
+            self.deadlines_us.push_back(UINT64_MAX)
+            self.streams.push_back(stream)
+        else:
+            stream = self.unused.back()
+            self.unused.pop_back()
+        stream.phase = CALL_NEW
+        stream.call.generation += 1
+        stream.http_status = b"200"
+        stream.started_us = self.now()
+        stream.account = account
+        self.charge(stream.call, STREAM_BYTES)
+        return stream
+
+    cdef void release(self, Stream *stream) noexcept:
+        """Refunds the stream's memory to its account and makes it available for reuse."""
+        if stream.phase == CALL_UNUSED:
+            return
+        for segment in stream.segments:
+            if segment.shared != NULL:
+                self.accounts.count_shared(stream.account, -<int64_t> segment.n)
+            else:
+                self.accounts.count_out(stream.account, -<int64_t> segment.n)
+        self.count_queued(stream, -<int64_t> stream.queued)
+        self.accounts.count_in(stream.account, -stream.charged - <int64_t> stream.input.n)
+        clear_buffers(stream, KEEP_BYTES if self.unused.size() < KEEP_STREAMS else 0)
+        # This keeps the generation. It also keeps `touched` and `unblocked`, because the stream may
+        # still be in those lists.
+        memset(<CallState *> stream, 0, sizeof(CallState))
+        self.deadlines_us[stream.call.number] = UINT64_MAX
+        self.unused.push_back(stream)
+
+    cdef void drop_input(self, Stream *stream) noexcept:
+        if stream.input.n:
+            self.accounts.count_in(stream.account, -<int64_t> stream.input.n)
+        kv_buf_trim(&stream.input, KEEP_BYTES)
+
+    cdef int touch(self, Stream *stream) except -1:
+        """Schedules the stream for the next flush."""
+        if not stream.touched:
+            stream.touched = True
+            self.touched.push_back(stream)
+        return self.request_flush()
+
+    cdef int request_flush(self) except -1:
+        if not self.busy and not self.flush_requested and self.on_work is not None:
+            self.flush_requested = True
+            self.on_work()
+        return 0
+
+    # --- the start of a call --------------------------------------------------------------------
+
+    cdef int open_call(self, Stream *stream, bint is_internal=False) except -1:
+        """Starts a call whose headers are complete and whose route is known.
+
+        An internal call, such as a step of a Lock, is left out of the metrics of RPCs, as in etcd.
+        """
+        stream.series = NO_RPC if is_internal else stream.route.series
+        RPCS_STARTED.add(1, stream.series)
+        stream.phase = CALL_RUNNING
+        self.identify_by_certificate(stream)
+        if stream.needs_leader and not self.has_leader:
+            return self.refuse(stream, GRPC_UNAVAILABLE, b"etcdserver: no leader")
+        if self.closed_status and not stream.route.always_open:
+            return self.refuse(stream, self.closed_status, self.closed_text)
+        return (<MethodHandler> stream.route.methods).on_open(stream.call, stream.route.method)
+
+    cdef void identify_by_certificate(self, Stream *stream) noexcept:
+        """Sets the user of a call that has a certificate with a common name, and no token."""
+        if stream.name != NULL and not stream.has_token and len(<bytes> stream.name):
+            stream.user = self.admission.identify(token=b"", name=<bytes> stream.name)
+
+    cdef void set_timeout(self, Stream *stream, uint64_t timeout_us) noexcept:
+        self.deadlines_us[stream.call.number] = stream.started_us + timeout_us
+
+    cdef int on_held(self, Stream *stream) except -1:
+        """Is called when a rate limit starts to delay the call."""
+        return 0
+
+    # --- output ---------------------------------------------------------------------------------
+
+    cdef bint alive(self, CallHandle call) noexcept:
+        return self.find(call) != NULL
+
+    cdef int64_t room_of(self, Stream *stream) noexcept:
+        output = LARGE_READ if is_unary(stream.route) else STREAM
+        return self.accounts.stream_room(stream.account, output)
+
+    cdef void count_queued(self, Stream *stream, int64_t n) noexcept:
+        """Adds n to `queued`, and tells the account how much of it is beyond one `unread_step`.
+
+        The accounts leave that excess out, so that one huge message can't stop small calls.
+        """
+        cdef int64_t beyond = <int64_t> stream.queued - self.accounts.limits.unread_step
+        cdef int64_t excess = max(beyond + n, 0) - max(beyond, 0)
+        stream.queued += n
+        if excess and is_unary(stream.route):
+            stream.account.unary_excess += excess
+        else:
+            stream.account.stream_excess += excess
+
+    cdef int64_t request_space(self, CallHandle call) noexcept:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
+            return 0
+        cdef int64_t limit = self.room_of(stream)
+        if limit <= <int64_t> stream.queued:
+            stream.blocked = True
+        return limit - <int64_t> stream.queued
+
+    cdef uint32_t account(self, CallHandle call) noexcept:
+        cdef Stream *stream = self.find(call)
+        return stream.account.number if stream != NULL else NODE_ACCOUNT
+
+    cdef uint32_t user(self, CallHandle call) noexcept:
+        cdef Stream *stream = self.find(call)
+        return stream.user if stream != NULL else 0
+
+    cdef uint64_t take_start(self, CallHandle call) noexcept:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
+            return 0
+        stream.timed_by_method = True
+        return stream.started_us
+
+    cdef int report_message(self, CallHandle call, kv_slice body, Code code) except -1:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
+            return 0
+        return self.reports.report(stream.account, stream.user, stream.route.kind, body, code)
+
+    def count_replay(self, CallHandle call, uint64_t size, uint64_t work) -> None:
+        cdef Stream *stream = self.find(call)
+        if stream != NULL:
+            client = &stream.account.client
+            self.accounts.load.add_work(client, stream.user, work)
+            if client.limit != NULL:
+                (<object> client.limit).charge(size=size)
+
+    cdef void charge(self, CallHandle call, int64_t n) noexcept:
+        cdef Stream *stream = self.find(call)
+        if stream != NULL:
+            stream.charged += n
+            self.accounts.count_in(stream.account, n)
+
+    cdef int frame_response(self, Stream *stream, uint8_t *dst, uint64_t n) except -1:
+        """Writes the prefix of a response message of n bytes, and counts the message."""
+        MESSAGES_SENT.add(1, stream.series)
+        GRPC_SENT_BYTES.add(n, stream.series)
+        self.accounts.load.count_response(&stream.account.client, stream.user, stream.route.kind, n)
+        return write_prefix(dst, n)
+
+    cdef kv_buf *begin_message(self, CallHandle call) except NULL:
+        """Within a long message, this starts its next chunk, which saves the copy of add_long."""
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
+            kv_buf_trim(&self.discarded, KEEP_BYTES)
+            return &self.discarded
+        assert not stream.in_message
+        reserve_output(stream, PREFIX_BYTES)
+        stream.in_message = True
+        stream.message_at = stream.out.n - PREFIX_BYTES
+        if stream.long_left:  # a chunk has no prefix
+            stream.out.n = stream.message_at
+        return &stream.out
+
+    cdef int end_message(self, CallHandle call) except -1:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
+            return 0
+        assert stream.in_message
+        stream.in_message = False
+        if stream.out.err:
+            raise MemoryError
+        cdef size_t n = stream.out.n - stream.message_at
+        if stream.long_left:
+            assert 0 < n <= stream.long_left
+            stream.long_left -= n
+        else:
+            self.frame_response(stream, stream.out.p + stream.message_at, n - PREFIX_BYTES)
+        return self.queue_own(stream, n)
+
+    cdef int undo_message(self, CallHandle call) except -1:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
+            return 0
+        assert stream.in_message
+        stream.in_message = False
+        stream.out.n = stream.message_at
+        stream.out.err = 0
+        if stream.message_at == 0:
+            # Otherwise every long read would keep a buffer the size of its first step's output.
+            kv_buf_trim(&stream.out, KEEP_BYTES)
+        return 0
+
+    cdef int send_tail(
+        self, CallHandle call, const uint8_t *head, size_t n, SharedBytes *tail
+    ) except -1:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
+            return 0
+        cdef uint8_t *dst = reserve_output(stream, PREFIX_BYTES + n)
+        self.frame_response(stream, dst, n + tail.n)
+        memcpy(dst + PREFIX_BYTES, head, n)
+        self.queue_own(stream, PREFIX_BYTES + n)
+        if tail.n:
+            stream.segments.push_back(Segment(tail, tail.n))
+            tail.refs += 1
+            self.count_queued(stream, tail.n)
+            self.accounts.count_shared(stream.account, tail.n)
+        return self.touch(stream)
+
+    cdef int begin_long(self, CallHandle call, uint64_t n) except -1:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
+            return 0
+        assert not stream.in_message and stream.long_left == 0
+        self.frame_response(stream, reserve_output(stream, PREFIX_BYTES), n)
+        stream.long_left = n
+        return self.queue_own(stream, PREFIX_BYTES)
+
+    cdef int add_long(self, CallHandle call, const uint8_t *p, size_t n) except -1:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL or n == 0:
+            return 0
+        assert n <= stream.long_left
+        memcpy(reserve_output(stream, n), p, n)
+        stream.long_left -= n
+        return self.queue_own(stream, n)
+
+    cdef int queue_own(self, Stream *stream, size_t n) except -1:
+        """Queues the last n bytes of `out`."""
+        if stream.segments.empty() or stream.segments.back().shared != NULL:
+            stream.segments.push_back(Segment(shared=NULL, n=0))
+        stream.segments[stream.segments.size() - 1].n += n
+        self.count_queued(stream, n)
+        self.accounts.count_out(stream.account, <int64_t> n)
+        return self.touch(stream)
+
+    cdef void take_output(self, Stream *stream, uint8_t *to, size_t n) noexcept:
+        """Moves the first n queued bytes to `to`. At least that many must be queued."""
+        cdef Segment *segment
+        cdef size_t part
+        self.count_queued(stream, -<int64_t> n)
+        while n:
+            segment = &stream.segments[stream.segments_at]
+            part = min(n, segment.n)
+            if segment.shared != NULL:
+                # `segment.n` counts the unsent bytes, which are the last ones of the shared bytes.
+                memcpy(to, segment.shared.data + segment.shared.n - segment.n, part)
+                self.accounts.count_shared(stream.account, -<int64_t> part)
+                if part == segment.n:
+                    shared_drop(segment.shared)
+            else:
+                memcpy(to, stream.out.p + stream.out_at, part)
+                stream.out_at += part
+                self.accounts.count_out(stream.account, -<int64_t> part)
+            segment.n -= part
+            if segment.n == 0:
+                stream.segments_at += 1
+            to += part
+            n -= part
+        # Erasing moves the remaining segments, so it waits until most of them have been sent.
+        if stream.segments_at > stream.segments.size() // 2:
+            stream.segments.erase(
+                stream.segments.begin(), stream.segments.begin() + stream.segments_at
+            )
+            stream.segments_at = 0
+        # Trimming could move or drop the message that a method is still writing.
+        if not stream.in_message:
+            trim_output(stream, is_in_burst=self.streams.size() - self.unused.size() > FEW_STREAMS)
+        self.unblock(stream)
+
+    cdef void unblock(self, Stream *stream) noexcept:
+        """Schedules on_space for a blocked stream, if it has drained (invariant 2)."""
+        if stream.blocked and not stream.unblocked:
+            if <int64_t> stream.queued < self.room_of(stream) // 4:
+                stream.unblocked = True
+                self.unblocked.push_back(stream)
+
+    cdef int unblock_starved(self, bint is_timer) except -1:
+        """Unblocks the streams that have waited for the output of others to be read."""
+        if self.accounts.take_starved(is_timer):
+            for stream in self.streams:
+                self.unblock(stream)
+        return 0 if self.unblocked.empty() else self.request_flush()
+
+    cdef bint notify_space(self) except -1:
+        """Makes the on_space upcalls that are due. Returns whether any were."""
+        cdef vector[Stream *] due
+        self.unblock_starved(is_timer=False)
+        due.swap(self.unblocked)
+        for stream in due:
+            stream.unblocked = False
+            if is_open(stream) and stream.blocked:
+                stream.blocked = False
+                (<MethodHandler> stream.route.methods).on_space(stream.call, stream.route.method)
+        return not due.empty()
+
+    # --- the end of a call ----------------------------------------------------------------------
+
+    cdef int finish(self, CallHandle call, int grpc_status, bytes text) except -1:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
+            return 0
+        assert not stream.in_message
+        # The client expects the rest of a long message, so trailers can't follow here.
+        cdef CallPhase phase = CALL_TRUNCATED if stream.long_left else CALL_FINISHED
+        stream.long_left = 0
+        return self.end_call(stream, phase, grpc_status, text)
+
+    cdef int abandon(self, Stream *stream) except -1:
+        """Ends a call that its client cancelled or whose connection was lost."""
+        if not is_open(stream):
+            return 0
+        cdef bint was_running = stream.phase == CALL_RUNNING
+        stream.phase = CALL_RESET
+        if was_running:
+            if stream.route.ends_soon:  # other calls normally end in this way
+                self.accounts.load.count_error(&stream.account.client, stream.user)
+            status = GRPC_DEADLINE_EXCEEDED if self.has_timed_out(stream) else GRPC_CANCELLED
+            self.count_end(stream, status, b"")
+            (<MethodHandler> stream.route.methods).on_gone(stream.call, stream.route.method)
+        return 0
+
+    cdef bint has_timed_out(self, Stream *stream) noexcept:
+        """Returns whether the client of an abandoned call has given up because of its deadline.
+
+        The client's timer starts before ours, so its reset usually arrives just before `expire`
+        would end the call. Calls whose job is to wait, calls that a rate limit holds back, and
+        short timeouts say nothing about this member's health.
+        """
+        cdef uint64_t deadline_us = self.deadlines_us[stream.call.number]
+        if deadline_us == UINT64_MAX or not stream.route.ends_soon or stream.held:
+            return False
+        cdef uint64_t timeout_us = deadline_us - stream.started_us
+        if timeout_us < LATE_TIMEOUT_US_MIN:
+            return False
+        return self.now() >= deadline_us - timeout_us // LATE_PART
+
+    cdef int refuse(self, Stream *stream, int status, bytes text) except -1:
+        """Ends a call with an error that does not come from its method."""
+        cdef bint was_running = stream.phase == CALL_RUNNING
+        if is_open(stream):
+            self.end_call(stream, CALL_FINISHED, status, text)
+            if was_running:
+                (<MethodHandler> stream.route.methods).on_gone(stream.call, stream.route.method)
+        return 0
+
+    cdef int refuse_with_code(self, Stream *stream, Code code) except -1:
+        status, text = status_of(code)
+        return self.refuse(stream, status, text)
+
+    cdef int refuse_for_memory(self, Stream *stream) except -1:
+        count_work(WORK_PYTHON)
+        is_full = self.accounts.for_gateway() == REFUSE
+        flag = "--max-all-clients-bytes" if is_full else "--max-client-bytes"
+        report_refused_call("its client has no memory left: raise " + flag)
+        return self.refuse(stream, GRPC_RESOURCE_EXHAUSTED, b"etcdserver: too many requests")
+
+    cdef int refuse_unknown(self, Stream *stream, bytes path) except -1:
+        return self.refuse(stream, GRPC_UNIMPLEMENTED, self.routes.describe_unknown(path))
+
+    cdef int end_call(self, Stream *stream, CallPhase phase, int status, bytes text) except -1:
+        """Ends an open call after its output. `phase` is CALL_FINISHED or CALL_TRUNCATED."""
+        cdef const char *digits = b"0123456789ABCDEF"
+        cdef uint8_t c
+        cdef bint was_running = stream.phase == CALL_RUNNING
+        stream.phase = phase
+        stream.status = status
+        if status != GRPC_OK:
+            self.accounts.load.count_error(&stream.account.client, stream.user)
+        # gRPC percent-encodes the status text. A local call has no connection, and gets it as it
+        # is.
+        for c in text:
+            if stream.conn == NULL or (c' ' <= c <= c'~' and c != c'%'):
+                kv_put_u8(&stream.text, c)
+            else:
+                kv_put_u8(&stream.text, c'%')
+                kv_put_u8(&stream.text, digits[c >> 4])
+                kv_put_u8(&stream.text, digits[c & 15])
+        if was_running:
+            self.count_end(stream, status, text)
+        kv_buf_trim(&stream.metadata, KEEP_BYTES)
+        if not stream.delivering:
+            self.drop_input(stream)
+        return self.touch(stream)
+
+    cdef int expire(self, uint64_t now_us) except -1:
+        """Ends the calls whose deadline has passed."""
+        cdef size_t i
+        for i in range(self.streams.size()):
+            if self.deadlines_us[i] <= now_us:
+                self.deadlines_us[i] = UINT64_MAX
+                self.refuse(self.streams[i], GRPC_DEADLINE_EXCEEDED, b"context deadline exceeded")
+        return 0
+
+    cdef int count_end(self, Stream *stream, int status, bytes text) except -1:
+        cdef Route *route = stream.route
+        cdef uint64_t us = self.now() - stream.started_us
+        # A method can't report when, or from where, a client has given up.
+        cdef bint given_up = status in (GRPC_CANCELLED, GRPC_DEADLINE_EXCEEDED)
+        # `timed_by_method` is set by `take_start`: such a method reports its calls to the logs.
+        cdef bint reported = stream.timed_by_method and not given_up
+        # A call that a rate limit still holds is not slow because of this node.
+        if 0 < self.slow_us < us and is_unary(route) and not reported and not stream.held:
+            if self.slow_count < SLOW_MAX:
+                self.slow_calls.append(
+                    (<str> route.path, us, status, client_of(stream.account, stream.user))
+                )
+            self.slow_count += 1
+        if not 0 <= status < GRPC_CODES:
+            status = GRPC_UNKNOWN
+        if not reported and not route.raw:
+            path = <str> route.path
+            self.reports.report_call(stream.account, stream.user, path, status, text, us)
+        RPCS_HANDLED.add(1, stream.series * GRPC_CODES + status)
+        RPC_TIME.observe(us, 1, stream.series)
+        return 0
+
+    def set_slow(self, uint64_t us) -> None:
+        """Records unary calls that take longer than `us` for `take_slow`. 0 turns this off."""
+        self.slow_us = us
+
+    def take_slow(self) -> tuple:
+        """Returns and resets the first SLOW_MAX slow calls, and the number of all.
+
+        A call is (path, microseconds, status, ClientIdentity).
+        """
+        out = self.slow_calls, self.slow_count
+        self.slow_calls = []
+        self.slow_count = 0
+        return out

@@ -1,0 +1,192 @@
+# distutils: language = c++
+"""etcd's KV service, LeaseGrant and LeaseRevoke, and kvnode's Publish and Purge, over gRPC.
+
+Each message becomes a request to the dispatcher or the read queue, and its response is written
+directly into the stream. No Python object is created per request. Only RangeStream requests are
+validated in this module; the dispatcher checks the rest.
+
+Invariants:
+  1. Each call is finished exactly once, unless its client goes away first.
+  2. Unanswered requests are bounded. `for_execution` compares their bytes with two limits of
+     config/memory_plan. Up to `executing` it returns GO. Above that it returns WAIT: the call is
+     still taken, but the gateway stops reading its sockets. Above `executing_max` it returns
+     REFUSE, and the call is refused.
+"""
+
+from libc.stdint cimport uint8_t
+
+from kvnode._core.bytes.buf cimport (
+    kv_buf,
+    kv_get_varint,
+    kv_put_bytes,
+    kv_rd,
+    kv_rd_init,
+    kv_rd_left,
+    kv_slice,
+)
+from kvnode._core.codec.field_numbers cimport TAG_RESPONSE_HEADER_REVISION
+from kvnode._core.codec.kv_messages cimport RangeReq, decode_range
+from kvnode._core.codec.request_checks cimport check_range
+from kvnode._core.shared.codes cimport *
+from kvnode.server.gateway.admission.memory_accounts cimport GO, REFUSE
+from kvnode.server.gateway.grpc.calls cimport CallHandle, CallTransport, MethodHandler
+from kvnode.server.gateway.reads.read_queue cimport READ_SERIALIZABLE, READ_STREAM
+from kvnode.server.gateway.responses.responses cimport RequestHandle, ResponseWriter, call_of
+from kvnode.server.gateway.writes.dispatcher cimport Dispatcher
+
+from kvnode._core.shared.refusals import report_if_limit
+from kvnode.base.codes import STATUS
+from kvnode.base.errors import AppliedError
+from kvnode.server.gateway.grpc.calls import status_of
+
+METHODS = (
+    (b"/etcdserverpb.KV/Range", KIND_RANGE, False),
+    (b"/etcdserverpb.KV/RangeStream", KIND_RANGE_STREAM, True),
+    (b"/etcdserverpb.KV/Put", KIND_PUT, False),
+    (b"/etcdserverpb.KV/DeleteRange", KIND_DELETE_RANGE, False),
+    (b"/etcdserverpb.KV/Txn", KIND_TXN, False),
+    (b"/etcdserverpb.KV/Compact", KIND_COMPACT, False),
+    (b"/etcdserverpb.Lease/LeaseGrant", KIND_LEASE_GRANT, False),
+    (b"/etcdserverpb.Lease/LeaseRevoke", KIND_LEASE_REVOKE, False),
+    (b"/kvnodepb.LeaseOwners/Purge", KIND_LEASE_PURGE, False),
+    (b"/kvnodepb.Publisher/Publish", KIND_PUBLISH, False),
+)
+"""(path, KIND_*, whether the server streams)."""
+
+cdef int applied_status = STATUS[CODE_APPLIED][0]
+
+
+cdef bytes applied_text(int kind, const uint8_t *p, size_t n):
+    """Returns the text for APPLIED, given the response's header and `succeeded`.
+
+    APPLIED is the error for a write that was executed, but whose response is lost, for example
+    because it was too large to hold. Only the start of the response is left, so that the client
+    still learns the revision, and which branch of a Txn ran:
+
+        0a 02    field 1, the header; p[1] is its length, which is below 128
+        18 07    the header's fields, all varints; here only the revision, 7
+        10 01    field 2 of a TxnResponse, `succeeded`; absent if it is false
+    """
+    cdef kv_rd reader
+    kv_rd_init(&reader, p, n)
+    fields = {}
+    # The header's length is a varint too, so all the bytes can be read as pairs of varints.
+    while kv_rd_left(&reader) and not reader.bad:
+        tag = kv_get_varint(&reader)
+        fields[tag] = kv_get_varint(&reader)
+    succeeded = None
+    if kind == KIND_TXN and n > 1:
+        succeeded = n > 2 + <size_t> p[1]  # the field follows the header only if it is true
+    return str(AppliedError(fields.get(TAG_RESPONSE_HEADER_REVISION, 0), succeeded)).encode()
+
+
+cdef class GrpcResponseWriter(ResponseWriter):
+    """Writes responses to gRPC streams. A RequestHandle's id is the method's KIND_*."""
+
+    cdef bint awake  # a turn has been requested
+
+    def __cinit__(self, CallTransport calls not None):
+        self.calls = calls
+
+    cdef int request_turn(self, wake) except -1:
+        """Calls `wake()`, unless that has been done since the last flush."""
+        if not self.awake:
+            self.awake = True
+            wake()
+        return 0
+
+    cdef bint alive(self, const RequestHandle *ref) noexcept:
+        return self.calls.alive(call_of(ref))
+
+    cdef int respond(
+        self, const RequestHandle *ref, Code code, int state, const uint8_t *p, size_t n
+    ) except -1:
+        if code == CODE_APPLIED:
+            return self.calls.finish(call_of(ref), applied_status, applied_text(ref.id, p, n))
+        if code == CODE_TOO_MUCH_WORK and n:  # etcd lacks this error, so its text may have a detail
+            report_if_limit(code)
+            status, text = status_of(code)
+            return self.calls.finish(call_of(ref), status, text + b": " + p[:n])
+        if code == CODE_OK and self.alive(ref):
+            kv_put_bytes(self.calls.begin_message(call_of(ref)), p, n)
+            self.calls.end_message(call_of(ref))
+        return self.calls.finish_code(call_of(ref), code, streaming=ref.id == KIND_RANGE_STREAM)
+
+    cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
+        return self.calls.begin_message(call_of(ref))
+
+    cdef int close_response(self, const RequestHandle *ref, Code code) except -1:
+        if code == CODE_OK:
+            self.calls.end_message(call_of(ref))
+        else:
+            self.calls.undo_message(call_of(ref))
+        return self.calls.finish_code(call_of(ref), code)
+
+    cdef int undo_response(self, const RequestHandle *ref) except -1:
+        return self.calls.undo_message(call_of(ref))
+
+    cdef bint flush(self) except? True:
+        # No retry is needed: the streams request another flush themselves.
+        self.awake = False
+        self.calls.flush()
+        return False
+
+
+cdef class KvMethods(MethodHandler):
+    """Passes calls to `dispatcher`. `wake()` requests a turn."""
+
+    cdef:
+        GrpcResponseWriter writer
+        CallTransport calls
+        Dispatcher dispatcher
+        object wake
+
+    def __cinit__(self, GrpcResponseWriter writer not None, Dispatcher dispatcher not None, wake):
+        self.writer = writer
+        self.calls = writer.calls
+        self.dispatcher = dispatcher
+        self.wake = wake
+
+    cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
+        cdef RequestHandle ref = self.writer.handle(
+            conn=call.number,
+            generation=call.generation,
+            id=method,
+            size=n,
+            account=self.calls.account(call),
+            user=self.calls.user(call),
+        )
+        cdef RangeReq req
+        cdef Code code
+        self.writer.request_turn(self.wake)
+        if self.dispatcher.accounts.for_execution(self.dispatcher.held_bytes() + n) == REFUSE:
+            code = CODE_TOO_MANY_REQUESTS
+        elif method == KIND_RANGE_STREAM:
+            code = decode_range(p, n, &req) or check_range(&req)
+            if code == CODE_OK:
+                self.dispatcher.reads.add_read(
+                    &ref, READ_STREAM | (READ_SERIALIZABLE if req.serializable else 0), p, n
+                )
+        else:
+            # With a start time, `slow_requests` reports the call to the logs. A RangeStream keeps
+            # an `arrived_us` of 0, so the HTTP/2 layer reports it.
+            ref.arrived_us = self.calls.take_start(call)
+            code = self.dispatcher.take(&ref, method, NULL, p, n)  # gRPC has no sessions
+        if self.dispatcher.accounts.for_execution(self.dispatcher.held_bytes()) != GO:
+            self.dispatcher.accounts.set_overloaded(True)  # stop reading now, not after this turn
+        if code:
+            self.dispatcher.writers.slow.note_refusal(&ref, method, kv_slice(p, n), code)
+            self.writer.refuse(&ref, code)
+        return 0
+
+    cdef int on_gone(self, CallHandle call, int method) except -1:
+        # The call may be among the reads that take several turns (long_reads). Or its request may
+        # wait for memory, in a queue of its client's account, which is then `backlogged`. Only a
+        # turn notices that the call is gone, and frees its memory.
+        if self.dispatcher.reads.longs.reads.size() or self.dispatcher.accounts.backlogged.size():
+            self.wake()
+        return 0
+
+    cdef int on_space(self, CallHandle call, int method) except -1:
+        self.wake()
+        return 0

@@ -1,0 +1,1 @@
+"""Keep-alives, and queries of leases."""

@@ -1,0 +1,29 @@
+from collections.abc import Callable
+
+from kvnode.server.gateway.native.native_connections import NativeConnections
+from kvnode.server.gateway.native.native_streams import NativeStreams
+from kvnode.server.gateway.writes.dispatcher import Dispatcher
+
+class HeldRequest: ...
+
+class RemainingItems:
+    def __len__(self) -> int: ...
+
+class NativeRequests:
+    def __init__(
+        self,
+        conns: NativeConnections,
+        streams: NativeStreams,
+        dispatcher: Dispatcher,
+        *,
+        max_request_bytes: int,
+        leader: Callable[[], int],
+        is_moving: Callable[[], bool],
+    ) -> None: ...
+    @property
+    def wants_turn(self) -> bool: ...
+    def is_wanted(self, held: HeldRequest) -> bool: ...
+    def resume_held(self, held: HeldRequest) -> None: ...
+    def refuse_held(self, held: HeldRequest) -> None: ...
+    def reassure_writers(self) -> None: ...
+    def drain(self, now_us: int, may_handle: bool = True) -> int: ...

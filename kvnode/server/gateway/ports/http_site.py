@@ -1,0 +1,167 @@
+"""Connects the HTTP pages to a gateway: implements `http.site.Site` and opens the HTTP ports.
+
+HTTP is served on the client port, unless --listen-client-http-urls gives it ports of its own. Those
+ports are served once the gateway serves clients. The metrics port is served from its start, so that
+a member can be watched while it waits for its database or for a quorum.
+
+Invariants:
+  1. The HTTP application is not imported before the gateway is ready, unless a request arrives at
+     the metrics port.
+  2. A scrape sends no request to another process. It reads shared memory and this gateway's
+     database. The other gateways' numbers of watchers, connections and pending proposals are up to
+     PUBLISH_SECONDS old.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import cached_property
+
+from kvnode._core.mvcc import counts
+from kvnode._core.shared import meters, metrics
+from kvnode._core.shared.counters import LEASES_EXPIRED, LEASES_RENEWED
+from kvnode.base.errors import ConfigError
+from kvnode.base.system.process_usage import read_usage
+from kvnode.server.gateway.context.turns import TurnScheduler
+from kvnode.server.gateway.grpc.web_calls import WebCalls
+from kvnode.server.gateway.handlers.calls import spawn
+from kvnode.server.gateway.http.metrics import MetricReadings, count_probe, render
+from kvnode.server.gateway.http.server import HttpServer
+from kvnode.server.gateway.member.local_member import LocalMember
+from kvnode.server.gateway.member.readiness import Readiness
+from kvnode.server.gateway.ports.listener import ClientListener
+from kvnode.server.gateway.watches.watch_hub import WatchHub
+from kvnode.server.gateway.writes.proposer import Proposer
+from kvnode.server.process import ProcessContext
+
+PUBLISH_SECONDS = 1.0
+
+
+class HttpSite:
+    def __init__(
+        self,
+        context: ProcessContext,
+        turns: TurnScheduler,
+        member: LocalMember,
+        readiness: Readiness,
+        proposer: Proposer,
+        hub: WatchHub,
+        listener: ClientListener,
+    ) -> None:
+        self.context = context
+        self.turns = turns
+        self.member = member
+        self.proposer = proposer
+        self.hub = hub
+        self.listener = listener
+        self.http2 = listener.http2
+        self.events_published = 0
+        # The rest of the Site interface.
+        self.config = context.config
+        self.member_id = context.member
+        self.cluster_id = context.cluster
+        self.command = context.command
+        self.open_local = self.http2.open_local
+        self.request_turn = turns.soon
+        self.status = member.status
+        self.downgrade = member.downgrade
+        self.why_not_ready = readiness.why_not_ready
+        self.read = member.requests.read
+        self.accounts = self.http2.accounts
+        self.count_probe = count_probe
+
+        self.server = HttpServer(self)
+        self.metrics_server = HttpServer(self, metrics_only=True)
+        if not self.config.listen_client_http_urls:
+            listener.serve_http1(self.server.on_connection)
+            WebCalls(self.http2, lambda call: spawn(self.server.serve_http2(call)))
+        turns.while_serving(self.serve)
+        for server in (self.server, self.metrics_server):
+            turns.when_draining(server.drain)
+            turns.drain_while(server.busy)
+
+    async def serve_metrics(self) -> None:
+        """Open the metrics port, and keep this gateway's numbers current for the others."""
+        if self.config.gateways > 1:
+            self.turns.every(PUBLISH_SECONDS, self.publish)
+        await self.listener.listen_all(
+            self.context.metrics_listeners, self.metrics_server.on_connection, has_reserve=True
+        )
+
+    async def serve(self) -> None:
+        """Open the HTTP-only ports, and load the application so that no request waits for it."""
+        await self.listener.listen_all(self.context.http_listeners, self.server.on_connection)
+        await asyncio.shield(self.server.app)
+
+    def auth_enabled(self) -> bool:
+        enabled, _ = self.member.users.refresh_state()
+        return enabled
+
+    @cached_property
+    def regions(self) -> list[meters.Region]:
+        count = meters.GATEWAY + self.config.gateways
+        return [meters.Region(self.context.layout.counters, number) for number in range(count)]
+
+    def process_ids(self) -> dict[str, int]:
+        """Return the pid of each process by its title. It is 0 for one that has never run."""
+        numbers = {
+            "supervisor": meters.SUPERVISOR,
+            "applier": meters.APPLIER,
+            "consensus": meters.CONSENSUS,
+            "relay": meters.RELAY,
+        }
+        numbers |= {f"gateway-{n}": meters.GATEWAY + n for n in range(self.config.gateways)}
+        return {title: self.regions[number].process_id for title, number in numbers.items()}
+
+    async def metrics(self) -> bytes:
+        """Return the body of /metrics. The parts that take milliseconds run in a thread."""
+        metrics.SCRAPES.add()
+        self.publish()
+        member = self.member
+        status = self.status()
+        _, auth_revision = member.users.refresh_state()
+        keys = 0
+        if member.view.store is not None and not status.quarantine:
+            with member.view.begin_read() as txn:
+                keys, _ = counts.total(txn)
+        members = [] if status.quarantine else [row.id for row in member.members()]
+        certificates = self.listener.certificates
+        expiries = dict(certificates.expiries) if certificates else {}
+
+        def read_files_and_render() -> bytes:
+            if self.config.peer_tls.cert_file:
+                from kvnode.net.tls.certificates import expiries_of  # this loads OpenSSL
+
+                with suppress(ConfigError, OSError):  # the relay logs these errors
+                    for kind, expiry in expiries_of(self.config.peer_tls).items():
+                        expiries[f"peer-{kind}"] = expiry
+            readings = MetricReadings(
+                member_id=self.member_id,
+                status=status,
+                regions=self.regions,
+                use=read_usage(self.process_ids()),
+                keys=keys,
+                auth_revision=auth_revision,
+                members=members,
+                certificates=expiries,
+                leases_renewed=member.counters.get(LEASES_RENEWED),
+                leases_expired=member.counters.get(LEASES_EXPIRED),
+                is_extensive=self.config.metrics == "extensive",
+            )
+            return render(readings)
+
+        return await asyncio.to_thread(read_files_and_render)
+
+    def publish(self) -> None:
+        """Copy the counters of the proposer, the watch hub and HTTP/2 into shared memory."""
+        hub = self.hub
+        metrics.PROPOSALS_PENDING.set(self.proposer.own_open_count)
+        metrics.WATCHERS.set(hub.watchers)
+        metrics.WATCH_STREAMS.set(hub.stream_count)
+        metrics.SLOW_WATCHERS.set(hub.slow)
+        metrics.PENDING_EVENTS.set(hub.pending)
+        metrics.EVENTS.add(hub.events_sent - self.events_published)
+        self.events_published = hub.events_sent
+        metrics.GRPC_CONNECTIONS.set(self.http2.connections)
+        metrics.CONNECTIONS_LIMIT_BYTES.set(self.accounts.budget.connections)

@@ -1,0 +1,1 @@
+"""Reads, from their admission to their response."""

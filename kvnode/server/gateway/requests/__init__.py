@@ -1,1 +1,0 @@
-"""Admitted requests on their way to a response: writes, reads, watches and keep-alives."""

@@ -1,0 +1,1 @@
+"""Sends each response to its client, and logs slow and refused requests."""

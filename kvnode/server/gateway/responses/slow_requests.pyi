@@ -1,0 +1,16 @@
+from collections.abc import Callable
+from typing import Final
+
+from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
+from kvnode.server.gateway.admission.request_reports import RequestReports
+
+def outline(message: memoryview) -> dict[int, tuple[int, memoryview, memoryview]]: ...
+
+class SlowRequests:
+    reports: Final[RequestReports]
+    room: int
+    missed: int
+    def __init__(self, accounts: MemoryAccounts) -> None: ...
+    def allow(self, count: int) -> None: ...
+    def take_missed(self) -> int: ...
+    def start(self, threshold_us: int, report: Callable[..., None]) -> None: ...

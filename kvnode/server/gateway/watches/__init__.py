@@ -1,0 +1,1 @@
+"""Turns stored revisions into each watcher's events."""

@@ -1,0 +1,1 @@
+"""Writes, from their admission to their result."""

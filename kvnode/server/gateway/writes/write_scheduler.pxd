@@ -1,0 +1,72 @@
+# distutils: language = c++
+"""Decides when a valid write is proposed. See write_scheduler.pyx."""
+
+from libc.stdint cimport uint64_t
+from libcpp.vector cimport vector
+
+from kvnode._core.bytes.buf cimport kv_arena, kv_slice
+from kvnode._core.codec.request_checks cimport RequestShape
+from kvnode._core.shared.codes cimport Code
+from kvnode._core.storage.store cimport STATUS_RAISED, Status
+from kvnode.server.gateway.admission.admission cimport Admission
+from kvnode.server.gateway.admission.memory_accounts cimport (
+    Account,
+    MemoryAccounts,
+    SessionPosition,
+    WaitReason,
+    WaitingRequest,
+)
+from kvnode.server.gateway.context.deadlines cimport Deadlines
+from kvnode.server.gateway.reads.read_queue cimport ReadQueue
+from kvnode.server.gateway.responses.responses cimport RequestHandle, ResponseWriters
+from kvnode.server.gateway.watches.watch_index cimport InterestIndex
+from kvnode.server.gateway.writes.proposer cimport Proposer, Write
+from kvnode.server.gateway.writes.write_shares cimport WriteShares
+
+cdef struct Refusal:
+    RequestHandle ref
+    Code code
+
+
+cdef class WriteScheduler:
+    cdef:
+        Proposer proposer
+        ResponseWriters writers
+        MemoryAccounts accounts
+        Deadlines deadlines
+        WriteShares shares
+        ReadQueue reads
+        Admission admission
+        InterestIndex watched
+        kv_arena arena
+        uint64_t delete_bytes_max  # 0 without a memory limit
+        int scans_max
+        bint scans_wait  # a write is waiting for the open scans to end, and no scan may overtake it
+        readonly uint64_t held_clients  # clients that the write window has stopped in this turn
+        uint64_t window_sharers  # the same for the last turn; they divide the window
+
+    cdef int submit(
+        self,
+        const RequestHandle *ref,
+        int kind,
+        const SessionPosition *position,
+        kv_slice body,
+        const RequestShape *shape,
+        uint64_t value_bytes_max,
+    ) except -1
+    cdef WaitReason why_wait(
+        self, const Write *write, bint is_first, bint needs_estimate, double hold_until
+    ) noexcept
+    cdef bint fits_window(self, const Account *client, size_t n, double hold_until) noexcept
+    cdef void record_wait(self, WaitingRequest *waiting, WaitReason reason) noexcept
+    cpdef publish_share(self)
+    cdef bint has_write_waiting_for_scans(self) noexcept
+    cdef bint release_writes(
+        self, Account *account, uint64_t until, vector[Refusal] &refusals
+    ) except -1
+    cdef bint release_client(
+        self, Account *account, int queue, uint64_t until, vector[Refusal] &refusals
+    ) except -1
+    cdef bint release_request(self, WaitingRequest *waiting, int queue) except -1
+    cdef Status charge_estimate(self, WaitingRequest *waiting, Code *code) except STATUS_RAISED
+    cdef Status continue_estimate(self, WaitingRequest *waiting, Code *code) except STATUS_RAISED

@@ -1,0 +1,19 @@
+from typing import Final
+
+from kvnode.server.gateway.admission.admission import Admission
+from kvnode.server.gateway.reads.read_queue import ReadQueue
+from kvnode.server.gateway.watches.watch_hub import WatchHub
+from kvnode.server.gateway.writes.proposer import Proposer
+from kvnode.server.gateway.writes.write_shares import WriteShares
+
+class WriteScheduler:
+    held_clients: Final[int]
+    def __init__(
+        self, proposer: Proposer, shares: WriteShares, reads: ReadQueue, admission: Admission
+    ) -> None: ...
+    @property
+    def waits_for_other_gateways(self) -> bool: ...
+    def publish_share(self) -> None: ...
+    def check(self) -> None: ...
+    def release_waiting(self) -> bool: ...
+    def attach_watches(self, hub: WatchHub) -> None: ...

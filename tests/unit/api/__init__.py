@@ -1,1 +1,0 @@
-"""The tests of kvnode/api/ that need no server."""

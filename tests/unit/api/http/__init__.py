@@ -1,1 +1,0 @@
-"""The tests of kvnode/api/http/ that need no server."""

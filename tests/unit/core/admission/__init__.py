@@ -1,1 +1,0 @@
-"""The tests of kvnode/_core/admission/ that need no server."""

@@ -1,1 +1,0 @@
-"""The tests of kvnode/_core/http2/ that need no server."""

@@ -1,1 +1,0 @@
-"""The tests of kvnode/_core/net/ that need no server."""

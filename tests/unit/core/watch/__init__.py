@@ -1,1 +1,0 @@
-"""The tests of kvnode/_core/watch/ that need no server."""

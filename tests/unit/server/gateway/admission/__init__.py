@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/admission/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/auth/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/context/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/grpc/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/handlers/ that need no server."""

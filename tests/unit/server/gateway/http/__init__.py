@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/http/ that need no server."""

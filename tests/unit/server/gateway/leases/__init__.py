@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/leases/ that need no server."""

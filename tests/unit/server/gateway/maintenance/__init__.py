@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/maintenance/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/member/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/native/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/ports/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/reads/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/responses/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/watches/ that need no server."""

@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/writes/ that need no server."""
