@@ -9,8 +9,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from kvnode._core.shared import metrics
 from kvnode._core.shared.meters import Histogram, Meter
 from kvnode.base.system.process_usage import ProcessUsage
-from kvnode.server.gateway.context.node import MemberStatus
 from kvnode.server.gateway.http.metrics import MetricReadings, encode_probe
+from kvnode.server.gateway.member.status import MemberStatus
 from tests.support.paths import ROOT
 
 

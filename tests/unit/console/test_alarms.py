@@ -6,8 +6,8 @@ import pytest
 
 from kvnode.console.alarms import explain_alarms
 from kvnode.proto.rpc_pb2 import CORRUPT, NOSPACE
-from kvnode.server.gateway.context.node import describe_stalls
 from kvnode.server.gateway.handlers.maintenance import alarm_text
+from kvnode.server.gateway.member.status import describe_stalls
 from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, DiskSpace
 
 NAMES = {1: "a", 2: "b", 3: "c"}

@@ -22,9 +22,9 @@ from kvnode.server.gateway.auth.login_queue import LoginAttempt
 from kvnode.server.gateway.auth.passwords import BYTES_MAX, PasswordHasher
 from kvnode.server.gateway.auth.simple_tokens import SimpleTokens
 from kvnode.server.gateway.auth.stored_users import StoredUsers
+from kvnode.server.gateway.context.callers import Caller
 from kvnode.server.gateway.context.cluster_view import ClusterView
 from kvnode.server.gateway.context.database_view import DatabaseView
-from kvnode.server.gateway.context.node import Caller
 from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.gateway.load.rate_limits import RateLimits
 from kvnode.server.gateway.responses.request_log import RequestLog
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 
 class Authenticator(StoredUsers):
-    """Implements `context.node.UserDirectory`, which documents the methods."""
+    """This member's users and roles, with their logins and tokens."""
 
     def __init__(
         self,
@@ -86,6 +86,7 @@ class Authenticator(StoredUsers):
         return reader
 
     def refresh_state(self) -> tuple[bool, int]:
+        """Read the newest snapshot. Return whether authentication is enabled, and its revision."""
         reader = self.newest()
         if isinstance(reader, RangeReader):
             self.admission.use_snapshot(reader)
@@ -106,6 +107,9 @@ class Authenticator(StoredUsers):
     def log_in(
         self, name: str, password: str, caller: Caller, done: Callable[[int, str, int], None]
     ) -> None:
+        """Call done(code, token, user number), unless the caller leaves first. It must have waited
+        for a read index."""
+
         # A rate limit delays the response, and never the check of the password. Until that is done,
         # the real root looks like a client that guesses root's password. Root would then wait
         # behind those guesses, and could not log in to lift the limit.
@@ -173,6 +177,9 @@ class Authenticator(StoredUsers):
         caller.when_disconnected(self.passwords.verify(attempt))
 
     def hash_password(self, password: str, caller: Caller, done: Callable[[bytes], None]) -> None:
+        """Call done(hash), unless the caller leaves before its turn. Raises ValueError if the
+        password is too long."""
+
         def hashed(result: bytes) -> None:
             caller.when_disconnected(None)
             done(result)

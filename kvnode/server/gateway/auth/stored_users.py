@@ -7,6 +7,8 @@ earlier logins. `_core/auth/records` has the layouts.
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from kvnode._core.auth.records import (
     ROLE,
     USER,
@@ -19,7 +21,12 @@ from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.base.trees import TREE_AUTH
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.server.gateway.context.database_view import DatabaseView
-from kvnode.server.gateway.context.node import NumberedUser
+
+
+class NumberedUser(NamedTuple):
+    number: int
+    """A user gets a new number with each new password."""
+    record: authpb.User
 
 
 class StoredUsers:

@@ -17,9 +17,10 @@ from google.protobuf.message import Message
 from kvnode.base.codes import USER_NODE, USER_OLD, USER_UNKNOWN, Code, Grpc, Kind
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.context.node import NodeInterface, UserDirectory
+from kvnode.server.gateway.auth.authenticator import Authenticator
 from kvnode.server.gateway.handlers.calls import Reply, linearizable
 from kvnode.server.gateway.handlers.errors import Refused, refusal
+from kvnode.server.gateway.member.local_member import LocalMember
 
 ROOT = "root"
 ROOT_PERMISSION = authpb.Permission(permType=authpb.Permission.READWRITE, range_end=b"\0")
@@ -28,11 +29,11 @@ CHANGES = [kind for kind in Kind if kind.request.changes_auth]
 BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")  # its length must also be a multiple of 4
 
 
-def propose(kind: int, node: NodeInterface, request: Message, reply: Reply) -> None:
+def propose(kind: int, node: LocalMember, request: Message, reply: Reply) -> None:
     node.propose(kind, request.SerializeToString(), reply, reply.settle, reply.user, reply.author)
 
 
-def propose_hashed(kind: int, node: NodeInterface, request: Any, reply: Reply) -> None:
+def propose_hashed(kind: int, node: LocalMember, request: Any, reply: Reply) -> None:
     """Replace the request's password with its hash, then propose the request."""
 
     def on_hash(hashed: bytes) -> None:
@@ -46,7 +47,7 @@ def propose_hashed(kind: int, node: NodeInterface, request: Any, reply: Reply) -
         raise Refused(Grpc.UNKNOWN, str(error), Code.AUTH_FAILED) from None
 
 
-def propose_given_hash(kind: int, node: NodeInterface, request: Any, reply: Reply) -> None:
+def propose_given_hash(kind: int, node: LocalMember, request: Any, reply: Reply) -> None:
     """Propose a request with the client's own hash, which every member must decode alike.
 
     Python 3.11 ignores excess padding, as in `AAAA=`, and Python 3.13 refuses it. So a malformed
@@ -57,7 +58,7 @@ def propose_given_hash(kind: int, node: NodeInterface, request: Any, reply: Repl
     propose(kind, node, request, reply)
 
 
-def user_add(node: NodeInterface, request: rpcpb.AuthUserAddRequest, reply: Reply) -> None:
+def user_add(node: LocalMember, request: rpcpb.AuthUserAddRequest, reply: Reply) -> None:
     """Add a user. With `no_password`, it can authenticate only with a certificate.
 
     A hash without a password is stored as it is. etcd would store that of the empty password.
@@ -70,7 +71,7 @@ def user_add(node: NodeInterface, request: rpcpb.AuthUserAddRequest, reply: Repl
 
 
 def user_change_password(
-    node: NodeInterface, request: rpcpb.AuthUserChangePasswordRequest, reply: Reply
+    node: LocalMember, request: rpcpb.AuthUserChangePasswordRequest, reply: Reply
 ) -> None:
     """Change a password, which logs out all clients of that user."""
     submit = propose_hashed if request.password else propose_given_hash
@@ -78,13 +79,13 @@ def user_change_password(
 
 
 @linearizable
-def status(node: NodeInterface, request: rpcpb.AuthStatusRequest, reply: Reply) -> Message:
+def status(node: LocalMember, request: rpcpb.AuthStatusRequest, reply: Reply) -> Message:
     enabled, revision = node.users.refresh_state()
     return rpcpb.AuthStatusResponse(header=node.header(), enabled=enabled, authRevision=revision)
 
 
 @linearizable
-def authenticate(node: NodeInterface, request: rpcpb.AuthenticateRequest, reply: Reply) -> None:
+def authenticate(node: LocalMember, request: rpcpb.AuthenticateRequest, reply: Reply) -> None:
     """Exchange a name and a password for a token."""
     node.users.log_in(
         request.name,
@@ -94,7 +95,7 @@ def authenticate(node: NodeInterface, request: rpcpb.AuthenticateRequest, reply:
     )
 
 
-def identify(users: UserDirectory, number: int) -> tuple[str, list[str]]:
+def identify(users: Authenticator, number: int) -> tuple[str, list[str]]:
     """Return a caller's name and roles. The node itself counts as root, and so does everyone while
     authentication is disabled."""
     enabled, _ = users.refresh_state()
@@ -108,7 +109,7 @@ def identify(users: UserDirectory, number: int) -> tuple[str, list[str]]:
 
 
 @linearizable
-def user_get(node: NodeInterface, request: rpcpb.AuthUserGetRequest, reply: Reply) -> Message:
+def user_get(node: LocalMember, request: rpcpb.AuthUserGetRequest, reply: Reply) -> Message:
     """Return a user's roles. Only root may look up other users."""
     name, roles = identify(node.users, reply.user)
     if ROOT not in roles and name != request.name:
@@ -120,7 +121,7 @@ def user_get(node: NodeInterface, request: rpcpb.AuthUserGetRequest, reply: Repl
 
 
 @linearizable
-def role_get(node: NodeInterface, request: rpcpb.AuthRoleGetRequest, reply: Reply) -> Message:
+def role_get(node: LocalMember, request: rpcpb.AuthRoleGetRequest, reply: Reply) -> Message:
     """Return a role's permissions. Users other than root may look up only their own roles."""
     _, roles = identify(node.users, reply.user)
     if ROOT not in roles and request.role not in roles:
@@ -133,10 +134,10 @@ def role_get(node: NodeInterface, request: rpcpb.AuthRoleGetRequest, reply: Repl
 
 
 @linearizable
-def user_list(node: NodeInterface, request: rpcpb.AuthUserListRequest, reply: Reply) -> Message:
+def user_list(node: LocalMember, request: rpcpb.AuthUserListRequest, reply: Reply) -> Message:
     return rpcpb.AuthUserListResponse(header=node.header(), users=node.users.user_names())
 
 
 @linearizable
-def role_list(node: NodeInterface, request: rpcpb.AuthRoleListRequest, reply: Reply) -> Message:
+def role_list(node: LocalMember, request: rpcpb.AuthRoleListRequest, reply: Reply) -> Message:
     return rpcpb.AuthRoleListResponse(header=node.header(), roles=node.users.role_names())

@@ -23,10 +23,11 @@ from kvnode.base.codes import Code, Grpc
 from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.errors import AppliedError
 from kvnode.proto.rpc_pb2 import CompactionResponse
-from kvnode.server.gateway.context.node import Caller, NodeInterface
+from kvnode.server.gateway.context.callers import Caller
 from kvnode.server.gateway.grpc.python_calls import InProcessStreams, PythonCall
 from kvnode.server.gateway.handlers.errors import Refused, refusal
 from kvnode.server.gateway.handlers.rpc_table import RPCS, Rpc
+from kvnode.server.gateway.member.local_member import LocalMember
 
 Handler = Callable[..., Message | None]
 
@@ -162,7 +163,7 @@ class Reply(Caller):
 def linearizable(handler: Handler) -> Handler:
     """Delay a handler until this member has applied every write acknowledged before the call."""
 
-    def after_read_index(node: NodeInterface, request: Message, reply: Reply) -> None:
+    def after_read_index(node: LocalMember, request: Message, reply: Reply) -> None:
         node.wait_read_index(reply.then(lambda: handler(node, request, reply)))
 
     return after_read_index

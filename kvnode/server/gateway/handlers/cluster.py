@@ -17,9 +17,9 @@ from kvnode.base.errors import ConfigError
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.context.node import NodeInterface
 from kvnode.server.gateway.handlers.calls import Handler, Reply
 from kvnode.server.gateway.handlers.errors import refusal
+from kvnode.server.gateway.member.local_member import LocalMember
 
 
 def fields_of(member: Member, native: bool = False) -> dict[str, Any]:
@@ -36,14 +36,14 @@ def fields_of(member: Member, native: bool = False) -> dict[str, Any]:
     return fields
 
 
-def shared_fields(node: NodeInterface, native: bool = False) -> dict[str, Any]:
+def shared_fields(node: LocalMember, native: bool = False) -> dict[str, Any]:
     """Return the fields that all responses of this service share."""
     header = node.header()
     header.ClearField("revision")
     return {"header": header, "members": [fields_of(row, native) for row in node.members()]}
 
 
-def responder(node: NodeInterface, response: Handler) -> Handler:
+def responder(node: LocalMember, response: Handler) -> Handler:
     """Return a function that builds a `response` with only the shared fields."""
     return lambda _: response(**shared_fields(node))
 
@@ -60,7 +60,7 @@ def check_urls(urls: Sequence[str]) -> tuple[str, ...]:
     return tuple(sorted(urls))
 
 
-def change_author(node: NodeInterface, reply: Reply) -> bytes:
+def change_author(node: LocalMember, reply: Reply) -> bytes:
     """Return the author of a change: the user, or else the author of the connection."""
     if reply.user:
         auth_enabled, _ = node.users.refresh_state()
@@ -70,7 +70,7 @@ def change_author(node: NodeInterface, reply: Reply) -> bytes:
 
 
 def request_change(
-    node: NodeInterface, reply: Reply, op: MemberOp, member: int, row: Member | None, then: Handler
+    node: LocalMember, reply: Reply, op: MemberOp, member: int, row: Member | None, then: Handler
 ) -> None:
     """Request a change, and respond with `then(the member's id)` or with the leader's refusal.
 
@@ -89,7 +89,7 @@ def request_change(
 
 
 def member_list(
-    node: NodeInterface, request: rpcpb.MemberListRequest, reply: Reply, native: bool = False
+    node: LocalMember, request: rpcpb.MemberListRequest, reply: Reply, native: bool = False
 ) -> None:
     """List the members. The native response extends etcd's and can be decoded as etcd's."""
     response = kvnodepb.MemberListResponse if native else rpcpb.MemberListResponse
@@ -100,7 +100,7 @@ def member_list(
         done(Code.OK)
 
 
-def member_add(node: NodeInterface, request: rpcpb.MemberAddRequest, reply: Reply) -> None:
+def member_add(node: LocalMember, request: rpcpb.MemberAddRequest, reply: Reply) -> None:
     """Add a member with a new id. It joins when it is started with these URLs.
 
     As in etcd, the response shows a learner only if the request asked for one, because scripts
@@ -118,13 +118,13 @@ def member_add(node: NodeInterface, request: rpcpb.MemberAddRequest, reply: Repl
     request_change(node, reply, MemberOp.ADD, row.id, row, respond)
 
 
-def member_remove(node: NodeInterface, request: rpcpb.MemberRemoveRequest, reply: Reply) -> None:
+def member_remove(node: LocalMember, request: rpcpb.MemberRemoveRequest, reply: Reply) -> None:
     """Remove a member. It exits when it learns of its removal."""
     respond = responder(node, rpcpb.MemberRemoveResponse)
     request_change(node, reply, MemberOp.REMOVE, request.ID, None, respond)
 
 
-def member_update(node: NodeInterface, request: rpcpb.MemberUpdateRequest, reply: Reply) -> None:
+def member_update(node: LocalMember, request: rpcpb.MemberUpdateRequest, reply: Reply) -> None:
     """Replace a member's peer URLs."""
     row = Member(id=request.ID, name="", peer_urls=check_urls(request.peerURLs))
     if not row.id:
@@ -133,7 +133,7 @@ def member_update(node: NodeInterface, request: rpcpb.MemberUpdateRequest, reply
     request_change(node, reply, MemberOp.UPDATE, row.id, row, respond)
 
 
-def member_promote(node: NodeInterface, request: rpcpb.MemberPromoteRequest, reply: Reply) -> None:
+def member_promote(node: LocalMember, request: rpcpb.MemberPromoteRequest, reply: Reply) -> None:
     """Turn a learner that has caught up into a voter."""
     respond = responder(node, rpcpb.MemberPromoteResponse)
     request_change(node, reply, MemberOp.PROMOTE, request.ID, None, respond)

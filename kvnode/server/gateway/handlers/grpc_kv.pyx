@@ -15,29 +15,15 @@ Invariants:
 
 from libc.stdint cimport uint8_t
 
-from kvnode._core.bytes.buf cimport (
-    kv_buf,
-    kv_get_varint,
-    kv_put_bytes,
-    kv_rd,
-    kv_rd_init,
-    kv_rd_left,
-    kv_slice,
-)
-from kvnode._core.codec.field_numbers cimport TAG_RESPONSE_HEADER_REVISION
+from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.kv_messages cimport RangeReq, decode_range
 from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.shared.codes cimport *
 from kvnode.server.gateway.admission.memory_accounts cimport GO, REFUSE
 from kvnode.server.gateway.grpc.calls cimport CallHandle, CallTransport, MethodHandler
 from kvnode.server.gateway.reads.read_queue cimport READ_SERIALIZABLE, READ_STREAM
-from kvnode.server.gateway.responses.responses cimport RequestHandle, ResponseWriter, call_of
+from kvnode.server.gateway.responses.responses cimport GrpcResponseWriter, RequestHandle
 from kvnode.server.gateway.writes.dispatcher cimport Dispatcher
-
-from kvnode._core.shared.refusals import report_if_limit
-from kvnode.base.codes import STATUS
-from kvnode.base.errors import AppliedError
-from kvnode.server.gateway.grpc.calls import status_of
 
 METHODS = (
     (b"/etcdserverpb.KV/Range", KIND_RANGE, False),
@@ -52,84 +38,6 @@ METHODS = (
     (b"/kvnodepb.Publisher/Publish", KIND_PUBLISH, False),
 )
 """(path, KIND_*, whether the server streams)."""
-
-cdef int applied_status = STATUS[CODE_APPLIED][0]
-
-
-cdef bytes applied_text(int kind, const uint8_t *p, size_t n):
-    """Returns the text for APPLIED, given the response's header and `succeeded`.
-
-    APPLIED is the error for a write that was executed, but whose response is lost, for example
-    because it was too large to hold. Only the start of the response is left, so that the client
-    still learns the revision, and which branch of a Txn ran:
-
-        0a 02    field 1, the header; p[1] is its length, which is below 128
-        18 07    the header's fields, all varints; here only the revision, 7
-        10 01    field 2 of a TxnResponse, `succeeded`; absent if it is false
-    """
-    cdef kv_rd reader
-    kv_rd_init(&reader, p, n)
-    fields = {}
-    # The header's length is a varint too, so all the bytes can be read as pairs of varints.
-    while kv_rd_left(&reader) and not reader.bad:
-        tag = kv_get_varint(&reader)
-        fields[tag] = kv_get_varint(&reader)
-    succeeded = None
-    if kind == KIND_TXN and n > 1:
-        succeeded = n > 2 + <size_t> p[1]  # the field follows the header only if it is true
-    return str(AppliedError(fields.get(TAG_RESPONSE_HEADER_REVISION, 0), succeeded)).encode()
-
-
-cdef class GrpcResponseWriter(ResponseWriter):
-    """Writes responses to gRPC streams. A RequestHandle's id is the method's KIND_*."""
-
-    cdef bint awake  # a turn has been requested
-
-    def __cinit__(self, CallTransport calls not None):
-        self.calls = calls
-
-    cdef int request_turn(self, wake) except -1:
-        """Calls `wake()`, unless that has been done since the last flush."""
-        if not self.awake:
-            self.awake = True
-            wake()
-        return 0
-
-    cdef bint alive(self, const RequestHandle *ref) noexcept:
-        return self.calls.alive(call_of(ref))
-
-    cdef int respond(
-        self, const RequestHandle *ref, Code code, int state, const uint8_t *p, size_t n
-    ) except -1:
-        if code == CODE_APPLIED:
-            return self.calls.finish(call_of(ref), applied_status, applied_text(ref.id, p, n))
-        if code == CODE_TOO_MUCH_WORK and n:  # etcd lacks this error, so its text may have a detail
-            report_if_limit(code)
-            status, text = status_of(code)
-            return self.calls.finish(call_of(ref), status, text + b": " + p[:n])
-        if code == CODE_OK and self.alive(ref):
-            kv_put_bytes(self.calls.begin_message(call_of(ref)), p, n)
-            self.calls.end_message(call_of(ref))
-        return self.calls.finish_code(call_of(ref), code, streaming=ref.id == KIND_RANGE_STREAM)
-
-    cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
-        return self.calls.begin_message(call_of(ref))
-
-    cdef int close_response(self, const RequestHandle *ref, Code code) except -1:
-        if code == CODE_OK:
-            self.calls.end_message(call_of(ref))
-        else:
-            self.calls.undo_message(call_of(ref))
-        return self.calls.finish_code(call_of(ref), code)
-
-    cdef int undo_response(self, const RequestHandle *ref) except -1:
-        return self.calls.undo_message(call_of(ref))
-
-    cdef bint flush(self) except? True:
-        # No retry is needed: the streams request another flush themselves.
-        self.awake = False
-        self.calls.flush()
-        return False
 
 
 cdef class KvMethods(MethodHandler):

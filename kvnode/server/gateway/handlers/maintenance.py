@@ -15,9 +15,10 @@ from kvnode.base.text.phrases import IN_QUARANTINE
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION, ETCD_VERSION
 from kvnode.net.members import MemberOp
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.context.node import HashOfKeys, NodeInterface
 from kvnode.server.gateway.handlers.calls import Reply, linearizable
 from kvnode.server.gateway.handlers.errors import Refused, refusal
+from kvnode.server.gateway.maintenance.hash_queue import HashOfKeys
+from kvnode.server.gateway.member.local_member import LocalMember
 
 _VERSION = re.compile(r"(\d{1,18})\.(\d{1,18})(\.\d+(-[\w.-]+)?(\+[\w.-]+)?)?", re.ASCII)
 
@@ -29,7 +30,7 @@ def alarm_text(alarm: int, member: int) -> str:
 
 
 def status(
-    node: NodeInterface, request: rpcpb.StatusRequest, reply: Reply, native: bool = False
+    node: LocalMember, request: rpcpb.StatusRequest, reply: Reply, native: bool = False
 ) -> Message:
     """Describe this member, without a read index. Native clients see kvnode's own version."""
     # The header comes first because it waits until acknowledged writes are in the database.
@@ -60,7 +61,7 @@ def status(
     )
 
 
-def alarm(node: NodeInterface, request: rpcpb.AlarmRequest, reply: Reply) -> None:
+def alarm(node: LocalMember, request: rpcpb.AlarmRequest, reply: Reply) -> None:
     """Raise or clear an alarm through the Raft log, or list the active alarms."""
     if request.action == request.GET:
         list_alarms(node, request, reply)
@@ -72,7 +73,7 @@ def alarm(node: NodeInterface, request: rpcpb.AlarmRequest, reply: Reply) -> Non
 
 
 @linearizable
-def list_alarms(node: NodeInterface, request: rpcpb.AlarmRequest, reply: Reply) -> Message:
+def list_alarms(node: LocalMember, request: rpcpb.AlarmRequest, reply: Reply) -> Message:
     response = rpcpb.AlarmResponse(header=node.header())
     for alarm, member in node.status().alarms:
         if request.alarm in (rpcpb.NONE, alarm):
@@ -80,7 +81,7 @@ def list_alarms(node: NodeInterface, request: rpcpb.AlarmRequest, reply: Reply) 
     return response
 
 
-def defragment(node: NodeInterface, request: Message, reply: Reply, native: bool = False) -> None:
+def defragment(node: LocalMember, request: Message, reply: Reply, native: bool = False) -> None:
     """Respond once the new database is in use. Only native clients get a header."""
 
     def done(code: int, detail: bytes) -> None:
@@ -91,13 +92,13 @@ def defragment(node: NodeInterface, request: Message, reply: Reply, native: bool
     node.defragment(reply, done)
 
 
-def _header_of(node: NodeInterface, result: HashOfKeys) -> rpcpb.ResponseHeader:
+def _header_of(node: LocalMember, result: HashOfKeys) -> rpcpb.ResponseHeader:
     header = node.header()
     header.revision = result.current_revision
     return header
 
 
-def hash_all(node: NodeInterface, request: Message, reply: Reply) -> None:
+def hash_all(node: LocalMember, request: Message, reply: Reply) -> None:
     """Compute a CRC of all stored data. It is comparable between members, but not with etcd."""
 
     def respond(result: HashOfKeys) -> Message:
@@ -106,7 +107,7 @@ def hash_all(node: NodeInterface, request: Message, reply: Reply) -> None:
     node.hash_keys(revision=0, whole=True, caller=reply, done=reply.then(respond))
 
 
-def hash_kv(node: NodeInterface, request: rpcpb.HashKVRequest, reply: Reply) -> None:
+def hash_kv(node: LocalMember, request: rpcpb.HashKVRequest, reply: Reply) -> None:
     """Compute the CRC of the history up to a revision. It equals etcd's for the same history."""
 
     def respond(result: HashOfKeys) -> Message:
@@ -120,7 +121,7 @@ def hash_kv(node: NodeInterface, request: rpcpb.HashKVRequest, reply: Reply) -> 
     node.hash_keys(request.revision, whole=False, caller=reply, done=reply.then(respond))
 
 
-def snapshot(node: NodeInterface, request: Message, reply: Reply) -> None:
+def snapshot(node: LocalMember, request: Message, reply: Reply) -> None:
     """Stream this member's state as an etcd database file, then the file's SHA-256. As in etcd,
     there is no read index, so this works without a leader."""
     node.log_call("a client asked for a snapshot", reply, {})
@@ -128,7 +129,7 @@ def snapshot(node: NodeInterface, request: Message, reply: Reply) -> None:
     reply.when_disconnected(stop_waiting)
 
 
-def _send_snapshot(node: NodeInterface, reply: Reply) -> None:
+def _send_snapshot(node: LocalMember, reply: Reply) -> None:
     def send_chunks() -> None:
         assert export is not None
         while reply.open and reply.call.send_window() > 0:
@@ -156,7 +157,7 @@ def _send_snapshot(node: NodeInterface, reply: Reply) -> None:
     reply.when_disconnected(export.cancel)
 
 
-def move_leader(node: NodeInterface, request: rpcpb.MoveLeaderRequest, reply: Reply) -> None:
+def move_leader(node: LocalMember, request: rpcpb.MoveLeaderRequest, reply: Reply) -> None:
     """Transfer leadership and respond once the target leads. Only the leader accepts this."""
     node.log_call("a client asked to transfer leadership", reply, {"to": f"{request.targetID:x}"})
     done = reply.then(lambda _: rpcpb.MoveLeaderResponse())
@@ -167,7 +168,7 @@ def move_leader(node: NodeInterface, request: rpcpb.MoveLeaderRequest, reply: Re
 
 
 @linearizable
-def downgrade(node: NodeInterface, request: rpcpb.DowngradeRequest, reply: Reply) -> None:
+def downgrade(node: LocalMember, request: rpcpb.DowngradeRequest, reply: Reply) -> None:
     """Validate or change the etcd version that the cluster reports. No storage format changes."""
     current = node.status().downgrade
     if request.action in (request.VALIDATE, request.ENABLE):

@@ -13,13 +13,13 @@ from kvnode._core.lease.owners import owned_leases
 from kvnode.base.codes import Code
 from kvnode.base.versions import FORMAT_LEASE_OWNERS
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.server.gateway.context.node import NodeInterface
 from kvnode.server.gateway.handlers.calls import Reply, linearizable
 from kvnode.server.gateway.handlers.errors import refusal
+from kvnode.server.gateway.member.local_member import LocalMember
 
 
 @linearizable
-def list_page(node: NodeInterface, request: kvnodepb.OwnedLeasesRequest, reply: Reply) -> Message:
+def list_page(node: LocalMember, request: kvnodepb.OwnedLeasesRequest, reply: Reply) -> Message:
     """List some of the leases of a user or an address."""
     if not request.user and not request.address:
         raise refusal(Code.MALFORMED, "it names neither a user nor an address")

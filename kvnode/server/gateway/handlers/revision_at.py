@@ -9,12 +9,12 @@ from kvnode.base.codes import Code
 from kvnode.base.system.clock import wall_us
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.context.node import NodeInterface
 from kvnode.server.gateway.handlers.calls import Reply
 from kvnode.server.gateway.handlers.errors import refusal
+from kvnode.server.gateway.member.local_member import LocalMember
 
 
-def revision_at(node: NodeInterface, request: kvnodepb.RevisionAtRequest, reply: Reply) -> None:
+def revision_at(node: LocalMember, request: kvnodepb.RevisionAtRequest, reply: Reply) -> None:
     """Report the revision at a point in time. It is found by a Range that returns no keys."""
     now_ms = wall_us() // 1000
 
@@ -33,7 +33,7 @@ def revision_at(node: NodeInterface, request: kvnodepb.RevisionAtRequest, reply:
     node.read(read.SerializeToString(), reply.then(report))
 
 
-def _backup_names(node: NodeInterface) -> list[bytes]:
+def _backup_names(node: LocalMember) -> list[bytes]:
     reader = node.snapshot()
     if isinstance(reader, Code):
         raise refusal(reader)
@@ -41,7 +41,7 @@ def _backup_names(node: NodeInterface) -> list[bytes]:
 
 
 def _report_now(
-    node: NodeInterface, header: rpcpb.ResponseHeader, now_ms: int
+    node: LocalMember, header: rpcpb.ResponseHeader, now_ms: int
 ) -> kvnodepb.RevisionAtResponse:
     """Describe the store after a linearizable read, so that a recovery has been applied."""
     table = node.member_table()

@@ -12,7 +12,7 @@ from functools import partial
 from kvnode.base.codes import REQUESTS, Code, Kind
 from kvnode.base.connections.authors import ClientIdentity
 from kvnode.base.connections.source_address import SocketAddress
-from kvnode.server.gateway.context.node import Done, NodeInterface
+from kvnode.server.gateway.context.callers import Done
 from kvnode.server.gateway.grpc.python_calls import InProcessStreams
 from kvnode.server.gateway.handlers import (
     auth,
@@ -30,6 +30,7 @@ from kvnode.server.gateway.handlers.errors import Refused
 from kvnode.server.gateway.handlers.grpc_health import HealthService
 from kvnode.server.gateway.handlers.local_calls import LocalServices
 from kvnode.server.gateway.handlers.rpc_table import RPCS
+from kvnode.server.gateway.member.local_member import LocalMember
 
 HANDLERS: dict[int, Handler] = {
     Kind.STATUS: maintenance.status,
@@ -81,7 +82,7 @@ ALWAYS_SERVED: tuple[str, ...] = (
 serializable reads. The health service is not, as in etcd, so load balancers avoid the member."""
 
 
-def attach(router: InProcessStreams, node: NodeInterface, services: LocalServices) -> HealthService:
+def attach(router: InProcessStreams, node: LocalMember, services: LocalServices) -> HealthService:
     """Register all gRPC handlers. Return the health service, which is drained at shutdown."""
     for kind, handler in HANDLERS.items():
         serve(router, REQUESTS[kind].rpc, partial(handler, node))
@@ -126,7 +127,7 @@ class NativeReply(Reply):
 
 
 def serve_native(
-    node: NodeInterface,
+    node: LocalMember,
     kind: int,
     body: bytes,
     done: Done,

@@ -11,12 +11,12 @@ from google.protobuf.message import Message
 from kvnode.base.codes import Code
 from kvnode.net.members import MemberOp
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.server.gateway.context.node import NodeInterface
 from kvnode.server.gateway.handlers.calls import Reply
 from kvnode.server.gateway.handlers.cluster import change_author
+from kvnode.server.gateway.member.local_member import LocalMember
 
 
-def status(node: NodeInterface, request: kvnodepb.UpgradeStatusRequest, reply: Reply) -> None:
+def status(node: LocalMember, request: kvnodepb.UpgradeStatusRequest, reply: Reply) -> None:
     """Report the format in force, and the version that each member last published."""
 
     def respond() -> Message:
@@ -36,7 +36,7 @@ def status(node: NodeInterface, request: kvnodepb.UpgradeStatusRequest, reply: R
         reply.run(respond)
 
 
-def finish(node: NodeInterface, request: Message, reply: Reply) -> None:
+def finish(node: LocalMember, request: Message, reply: Reply) -> None:
     """Put the newest format in force, and respond once this member has applied that."""
 
     def respond() -> Message:

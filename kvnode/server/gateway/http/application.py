@@ -48,7 +48,7 @@ from kvnode.server.gateway.http.json_call import JsonCall
 from kvnode.server.gateway.http.json_gateway import HTTP_STATUS, PATHS, JsonGateway
 from kvnode.server.gateway.http.origins import OriginPolicy
 from kvnode.server.gateway.http.probes import probe_pages
-from kvnode.server.gateway.http.site import Site
+from kvnode.server.gateway.http.site import HttpSite
 
 _METRICS = (b"content-type", b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores")
 _REBINDING = """
@@ -70,7 +70,7 @@ _json = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class Application:
-    def __init__(self, site: Site, metrics_only: bool = False) -> None:
+    def __init__(self, site: HttpSite, metrics_only: bool = False) -> None:
         self.site = site
         self.hosts = site.config.host_whitelist or ("*",)
         self.origins = OriginPolicy(site.config)

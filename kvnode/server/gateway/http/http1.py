@@ -37,7 +37,7 @@ from kvnode.server.gateway.http.exchange import (
 )
 from kvnode.server.gateway.http.http1_parser import HttpError, RequestHead, RequestParser
 from kvnode.server.gateway.http.json_requests import body_bytes_max, refuse_large_body
-from kvnode.server.gateway.http.site import Site
+from kvnode.server.gateway.http.site import HttpSite
 
 log = logging.getLogger("gateway")
 
@@ -58,7 +58,7 @@ class _Connection:
     """A connection that has already been established. It is in `connections` while it is open."""
 
     def __init__(
-        self, transport: asyncio.Transport, app: App, site: Site, connections: set[Any]
+        self, transport: asyncio.Transport, app: App, site: HttpSite, connections: set[Any]
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.transport = transport

@@ -39,7 +39,7 @@ from kvnode.server.gateway.http.json_requests import (
     subprotocol_token,
 )
 from kvnode.server.gateway.http.json_schema import MessageTable, table_of
-from kvnode.server.gateway.http.site import Site
+from kvnode.server.gateway.http.site import HttpSite
 
 BLOCKING_RPCS = (
     "Lock",
@@ -132,7 +132,7 @@ def _refusal_response(refused: Refused) -> HttpResponse:
 class JsonGateway:
     """Serves the paths under /v3/. The methods raise Refused only before a response starts."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: HttpSite) -> None:
         self.site = site
         self.bytes_max = body_bytes_max(site.config)
 

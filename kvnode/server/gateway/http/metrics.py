@@ -35,8 +35,8 @@ from kvnode.base import versions
 from kvnode.base.system.process_usage import ProcessUsage
 from kvnode.base.text.phrases import CORRUPTION_WARNING
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_VERSION
-from kvnode.server.gateway.context.node import MemberStatus
 from kvnode.server.gateway.handlers.rpc_table import RPCS, Rpc
+from kvnode.server.gateway.member.status import MemberStatus
 
 RPC_METERS = (
     metrics.RPCS_STARTED,

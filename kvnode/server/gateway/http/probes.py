@@ -37,7 +37,6 @@ from kvnode._core.shared.metrics import PROBES
 from kvnode.base.codes import STATUS, Code
 from kvnode.base.limits import HUNG_SECONDS, STALLED_SECONDS
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.context.node import MemberStatus, describe_stalls
 from kvnode.server.gateway.http.exchange import (
     TEXT,
     Exchange,
@@ -47,7 +46,8 @@ from kvnode.server.gateway.http.exchange import (
     text_response,
 )
 from kvnode.server.gateway.http.metrics import ALARMS
-from kvnode.server.gateway.http.site import Site
+from kvnode.server.gateway.http.site import HttpSite
+from kvnode.server.gateway.member.status import MemberStatus, describe_stalls
 
 _READS = {
     serializable: rpcpb.RangeRequest(
@@ -61,7 +61,7 @@ _ERRORS: dict[int, str] = {code: text for code, (_, text) in STATUS.items()}
 _TIMEOUT = _ERRORS[Code.TIMEOUT]
 
 
-def probe_pages(site: Site) -> dict[str, PageHandler]:
+def probe_pages(site: HttpSite) -> dict[str, PageHandler]:
     pages: dict[str, PageHandler] = {"/health": partial(health, site)}
     checks: dict[str, list[str]] = {}
     for kind, name in PROBES:
@@ -100,7 +100,7 @@ def describe_stalled_gateways(status: MemberStatus) -> str:
 class Probe:
     """The checks of one request. Each method starts one, so that their reads share a turn."""
 
-    def __init__(self, site: Site, exchange: Exchange) -> None:
+    def __init__(self, site: HttpSite, exchange: Exchange) -> None:
         self.site = site
         self.exchange = exchange
         self.status = site.status(is_brief=True)
@@ -158,7 +158,7 @@ class Probe:
         return self.errors
 
 
-def health(site: Site, exchange: Exchange) -> Steps[HttpResponse]:
+def health(site: HttpSite, exchange: Exchange) -> Steps[HttpResponse]:
     query = _query(exchange)
     probe = Probe(site, exchange)
     status = probe.status
@@ -186,7 +186,7 @@ def health(site: Site, exchange: Exchange) -> Steps[HttpResponse]:
 
 
 def run_checks(
-    site: Site, kind: str, names: list[str], may_exclude: bool, exchange: Exchange
+    site: HttpSite, kind: str, names: list[str], may_exclude: bool, exchange: Exchange
 ) -> Steps[HttpResponse]:
     """Serve /livez or /readyz, or the page of a single check, which ignores `?exclude`."""
     query = _query(exchange)

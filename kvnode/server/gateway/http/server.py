@@ -28,7 +28,7 @@ from kvnode.server.gateway.grpc.web_calls import WebCall
 from kvnode.server.gateway.handlers.calls import spawn
 from kvnode.server.gateway.http import http2
 from kvnode.server.gateway.http.exchange import App
-from kvnode.server.gateway.http.site import Site
+from kvnode.server.gateway.http.site import HttpSite
 
 log = logging.getLogger("gateway")
 
@@ -36,7 +36,7 @@ log = logging.getLogger("gateway")
 class HttpServer:
     """Serves one application: that of the client port, or that of --listen-metrics-urls."""
 
-    def __init__(self, site: Site, metrics_only: bool = False) -> None:
+    def __init__(self, site: HttpSite, metrics_only: bool = False) -> None:
         self.site = site
         self.metrics_only = metrics_only
         self.connections: set[Any] = set()

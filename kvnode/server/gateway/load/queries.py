@@ -17,7 +17,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -27,20 +27,21 @@ from kvnode._core.shared import connection_errors
 from kvnode.base.codes import Code, Kind
 from kvnode.base.connections.source_address import maybe_host
 from kvnode.base.errors import PeerError
-from kvnode.base.limits import RATE_LIMITS_MAX
+from kvnode.base.limits import NAME_BYTES_MAX, RATE_LIMIT_DAYS_MAX, RATE_LIMITS_MAX
 from kvnode.base.system.clock import random_u64
 from kvnode.base.text.log_text import log_text
 from kvnode.net.frames import Frame, LoadAnswer, LoadQuery
 from kvnode.net.members import Member
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.server.gateway.context.node import Caller, Done, NodeInterface
+from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.server.gateway.context.callers import Caller, Done
 from kvnode.server.gateway.context.turns import TurnScheduler
-from kvnode.server.gateway.handlers.load import limit_problem
 from kvnode.server.gateway.load.rate_limits import Label, Target
 from kvnode.server.gateway.load.tables import LoadTables, client_rows
 
 ANSWER_SECONDS = 1.5  # a native client would resend its request after two seconds
 PAUSE_SECONDS = 0.2
+_DAY_MS = 86_400_000
 WAITING_MAX = 16  # different requests
 DEPTH_DEFAULT = 2
 
@@ -78,13 +79,28 @@ class _OpenQuery:
     members: dict[int, _AskedMember]
 
 
+def limit_problem(request: kvnodepb.LimitRequest) -> str:
+    """Return why a request is invalid, or ""."""
+    if bool(request.user) == bool(request.address):
+        return "a limit needs either a user or an address"
+    if len((request.user or request.address).encode()) > NAME_BYTES_MAX:
+        return f"a user or an address has at most {NAME_BYTES_MAX} bytes"
+    if request.address and maybe_host(request.address) is None:
+        return "the address must be one IP address, without a port"
+    if request.rate and not 0 < request.duration_ms <= RATE_LIMIT_DAYS_MAX * _DAY_MS:
+        return f"a limit must last from 1 ms to {RATE_LIMIT_DAYS_MAX} days"
+    return ""
+
+
 def _target_of(request: kvnodepb.LimitRequest) -> Target:
     return Target(request.user.encode(), (maybe_host(request.address) or "").encode())
 
 
 @dataclass
 class LoadQueries:
-    node: NodeInterface
+    member_id: int
+    members: Callable[[], Iterable[Member]]
+    header: Callable[[], rpcpb.ResponseHeader]
     gateway: int
     gateway_count: int
     turns: TurnScheduler
@@ -100,7 +116,7 @@ class LoadQueries:
     # --- asking ---------------------------------------------------------------------------------
 
     def ask(self, request: Request, caller: Caller, done: Done) -> None:
-        """Implement `NodeInterface.query_load`."""
+        """Queue a valid request for all gateways of the cluster. `done` gets a LoadResponse."""
         kind = Kind.LOAD_REPORT
         if isinstance(request, kvnodepb.LimitRequest):
             kind = Kind.LOAD_LIMIT
@@ -125,9 +141,9 @@ class LoadQueries:
             return
         self.turns.loop.call_later(PAUSE_SECONDS, self._start_next)
         kind, request = question = next(iter(self.waiting))
-        own_id = self.node.member_id
+        own_id = self.member_id
         token = random_u64()
-        members = {row.id: _AskedMember(row) for row in self.node.members()}
+        members = {row.id: _AskedMember(row) for row in self.members()}
         members.setdefault(own_id, _AskedMember(Member(own_id, "", ())))  # it may still be joining
         self.open[token] = _OpenQuery(self.waiting.pop(question), members)
         self.turns.loop.call_later(ANSWER_SECONDS, self._finish, token)
@@ -153,7 +169,7 @@ class LoadQueries:
         if query is None:
             return
         response = kvnodepb.LoadResponse(
-            header=self.node.header(),
+            header=self.header(),
             members=[member.result() for member in query.members.values()],
             lease_owners=client_rows({"leases": self.count_leases()}),
         ).SerializeToString()
@@ -172,7 +188,7 @@ class LoadQueries:
                 return
             query = LoadQuery.decode(payload)
             # Consensus passes a query to all gateways. The one that asks has answered already.
-            if (query.asking_member, query.asking_gateway) != (self.node.member_id, self.gateway):
+            if (query.asking_member, query.asking_gateway) != (self.member_id, self.gateway):
                 self.send(Frame.LOAD_ANSWER, self._answer(query).encode())
         except DecodeError as error:
             connection_errors.report(PeerError(f"a load query is malformed: {error}"))

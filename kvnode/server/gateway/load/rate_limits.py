@@ -42,8 +42,8 @@ from kvnode.base import limits
 from kvnode.base.connections.source_address import UNIX_HOST, host_of
 from kvnode.base.text.log_text import log_text
 from kvnode.config.node_config import Config
+from kvnode.server.gateway.context.callers import Caller
 from kvnode.server.gateway.context.deadlines import Deadlines
-from kvnode.server.gateway.context.node import Caller
 from kvnode.server.gateway.context.turns import Hook, TurnScheduler
 
 log = logging.getLogger("gateway")

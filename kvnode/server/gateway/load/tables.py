@@ -32,7 +32,7 @@ from kvnode.base.text.log_text import log_text
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.admission.load_meter import Row
 from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
-from kvnode.server.gateway.context.node import Caller
+from kvnode.server.gateway.context.callers import Caller
 from kvnode.server.gateway.load.rate_limits import Label, RateLimits
 
 OTHERS = b"(others)"

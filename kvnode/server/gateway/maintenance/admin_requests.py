@@ -14,10 +14,10 @@ from kvnode.base.codes import Code
 from kvnode.base.limits import DEFRAG_WORK_PER_SECOND
 from kvnode.net.frames import DEADLINE, ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.net.members import Member, MemberOp
+from kvnode.server.gateway.context.callers import ChangeDone, Done
 from kvnode.server.gateway.context.cluster_view import ClusterView
 from kvnode.server.gateway.context.deadlines import Deadlines
 from kvnode.server.gateway.context.links import ReconnectingLink
-from kvnode.server.gateway.context.node import ChangeDone, Done
 from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.gateway.writes.own_requests import PendingCallbacks
 

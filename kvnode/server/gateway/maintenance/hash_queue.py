@@ -26,12 +26,25 @@ from kvnode._core.shared.counters import HASHING, gateway_slot
 from kvnode._core.shared.work import work_done
 from kvnode.base.codes import Code
 from kvnode.base.system.clock import monotonic_us
+from kvnode.server.gateway.context.callers import Caller
 from kvnode.server.gateway.context.database_view import DatabaseView
-from kvnode.server.gateway.context.node import Caller, HashDone, HashOfKeys
 from kvnode.server.gateway.context.turns import TurnScheduler
 
 HASH_WORK = 5_000  # in units of 100 ns, so half of the millisecond that a step may take
 ATTEMPTS_MAX = 10
+
+
+class HashOfKeys(NamedTuple):
+    """A CRC-32C of the visible history, and the revisions that it covers."""
+
+    crc: int
+    revision: int
+    compact_revision: int
+    """-1 if the store was never compacted."""
+    current_revision: int
+
+
+HashDone = Callable[[int, HashOfKeys | None], None]
 
 
 class _QueuedHash(NamedTuple):

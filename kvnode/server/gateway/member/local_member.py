@@ -1,4 +1,4 @@
-"""This member, as the handlers of all protocols see it. `context/node` documents the methods.
+"""This member, as the handlers of all protocols see it.
 
 It has few rules of its own. It answers questions from the database and from the counters that the
 node's processes share, and passes requests to the part of the gateway that serves them. A member in
@@ -37,23 +37,18 @@ from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.auth.authenticator import Authenticator
 from kvnode.server.gateway.auth.stored_users import StoredUsers
+from kvnode.server.gateway.context.callers import Caller, ChangeDone, Done
 from kvnode.server.gateway.context.cluster_view import ClusterView
 from kvnode.server.gateway.context.database_view import DatabaseView
 from kvnode.server.gateway.context.links import ReconnectingLink
-from kvnode.server.gateway.context.node import (
-    Caller,
-    ChangeDone,
-    Done,
-    HashDone,
-    MemberStatus,
-    describe_stalls,
-)
 from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.gateway.load.queries import LoadQueries
 from kvnode.server.gateway.load.rate_limits import Label, RateLimits, queue_bytes_max
 from kvnode.server.gateway.load.tables import OTHERS, LoadTables
+from kvnode.server.gateway.maintenance.hash_queue import HashDone
 from kvnode.server.gateway.maintenance.snapshot_exports import RunningExport, SnapshotExports
 from kvnode.server.gateway.member.paths import RequestPaths
+from kvnode.server.gateway.member.status import MemberStatus, describe_stalls
 from kvnode.server.gateway.responses.request_log import RequestLog
 from kvnode.server.gateway.watches.watch_service import WatchService
 from kvnode.server.process import ProcessContext
@@ -69,7 +64,8 @@ _decode_member_table = lru_cache(1)(MemberTable.decode)
 
 
 class LocalMember:
-    """Implements `NodeInterface`."""
+    """Every method is called on the gateway's loop and returns immediately. A method that takes
+    time calls its `done` callback later, once, on the same loop."""
 
     def __init__(
         self,
@@ -108,7 +104,9 @@ class LocalMember:
         )
         turns.every(LOAD_PERIOD_SECONDS, self.load.start_period)
         self.load_queries = LoadQueries(
-            self,
+            self.member_id,
+            self.members,
+            self.header,
             context.number,
             config.gateways,
             turns,
@@ -124,9 +122,11 @@ class LocalMember:
     # --- local state ----------------------------------------------------------------------------
 
     def members(self) -> list[table.Member]:
+        """Return all members, according to this member's database."""
         return list(self.member_table().members.values()) or self.initial_members
 
     def member_table(self) -> MemberTable:
+        """Return the table in this member's database. It is empty before the first entry."""
         return _decode_member_table(self.view.get(TREE_META, b"members") or b"")
 
     def downgrade(self) -> str:
@@ -141,6 +141,7 @@ class LocalMember:
         return found is not None and user_of_session(found) == user
 
     def header(self) -> rpcpb.ResponseHeader:
+        """Return a response header for the current state."""
         reader = self.snapshot()
         return rpcpb.ResponseHeader(
             cluster_id=self.cluster.id,
@@ -150,9 +151,11 @@ class LocalMember:
         )
 
     def snapshot(self) -> RangeReader | Code:
+        """Return the newest state, which is valid in this turn, or the reason why there is none."""
         return self.users.newest()
 
     def history_start(self) -> tuple[int, int]:
+        """Return the oldest revision and the oldest Unix time in ms that can be read, or zeros."""
         reader = self.snapshot()
         if isinstance(reader, Code):
             return 0, 0
@@ -208,6 +211,7 @@ class LocalMember:
         return ""
 
     def status(self, is_brief: bool = False) -> MemberStatus:
+        """A brief one lacks the warnings, and has only the alarms of what the database stores."""
         counters = self.counters
         status = MemberStatus(
             db_bytes=0,
@@ -236,17 +240,25 @@ class LocalMember:
         return status
 
     def log_call(self, message: str, caller: Caller, details: Mapping[str, object]) -> None:
+        """Log a message with the caller's user and address. `details` must be safe to print."""
         self.request_log.write_now(message, caller.client, details)
 
     def wait_to_export(self, on_place: Callable[[], None]) -> Callable[[], None]:
+        """Queue for `export`, because only a few exports run at once.
+
+        `on_place` is called later, when it may start one. Return a function that leaves the queue.
+        """
         return self.exports.wait_for_slot(on_place)
 
     def export(self, on_chunk: Callable[[], None]) -> RunningExport | None:
+        """Start exporting the current state as an etcd database file followed by its checksum.
+        `on_chunk` is called when a chunk may be ready. Return None without a usable database."""
         if self.view.store is None or self.counters.get(QUARANTINE):
             return None
         return self.exports.start(on_chunk)
 
     def hash_keys(self, revision: int, whole: bool, caller: Caller, done: HashDone) -> None:
+        """Hash the keys at `revision` (0: the latest). `whole` includes the other trees."""
         if self.counters.get(QUARANTINE):
             done(Code.QUARANTINED, None)
         else:
@@ -257,6 +269,7 @@ class LocalMember:
     def propose(
         self, kind: int, body: bytes, caller: Caller, done: Done, user: int, author: bytes = b""
     ) -> None:
+        """Execute a user's encoded request through Raft. `author` is that of its connection."""
         if self.availability.closed:
             done(self.availability.closed_code, b"")
         else:
@@ -266,17 +279,21 @@ class LocalMember:
         self.turns.soon()
 
     def read(self, body: bytes, done: Done) -> None:
+        """Execute an encoded RangeRequest with the node's own rights."""
         self.requests.read(body, done)
 
     def wait_read_index(self, done: Callable[[int], None]) -> None:
+        """Call done(code) once this member has applied every write acknowledged so far."""
         self.requests.wait_read_index(done)
 
     def query_load(
         self, request: kvnodepb.LoadRequest | kvnodepb.LimitRequest, caller: Caller, done: Done
     ) -> None:
+        """Send a valid request to all gateways of the cluster. `done` gets a LoadResponse."""
         self.load_queries.ask(request, caller, done)
 
     def defragment(self, caller: Caller, done: Done) -> None:
+        """Rebuild the database and call done(code, detail) once the new database is in use."""
         self.admin.defragment(done, self.load.work_counter(caller))
 
     def change_member(
@@ -287,6 +304,8 @@ class LocalMember:
         done: ChangeDone,
         author: bytes = b"",
     ) -> None:
+        """Send a change to the leader and call `done` once this member has applied it. The node
+        chooses the id of a new member. Every member logs `author` (base/connections/authors)."""
         if op == table.MemberOp.ADD and row is not None:
             member = random_u64()
             row = row._replace(id=member)

@@ -16,7 +16,7 @@ from functools import partial
 from math import inf
 
 from kvnode.base.codes import Code
-from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
+from kvnode.base.limits import ENTRY_BYTES_MAX, GRPC_OVERHEAD_BYTES, MIB
 from kvnode.config.node_config import Config
 from kvnode.server.gateway.admission.admission import Admission
 from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
@@ -26,16 +26,18 @@ from kvnode.server.gateway.context.deadlines import Deadlines
 from kvnode.server.gateway.context.links import ReconnectingLink
 from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.gateway.grpc.connection import Http2
-from kvnode.server.gateway.handlers.grpc_kv import GrpcResponseWriter
 from kvnode.server.gateway.leases.lease_service import LeaseService
 from kvnode.server.gateway.maintenance.admin_requests import AdminRequests
 from kvnode.server.gateway.maintenance.hash_queue import HashQueue
 from kvnode.server.gateway.member.availability import Availability
 from kvnode.server.gateway.member.change_preparation import ChangePreparation
-from kvnode.server.gateway.ports.grpc_services import create_http2
 from kvnode.server.gateway.reads.linearizable_reads import LinearizableReads
 from kvnode.server.gateway.reads.read_queue import ReadQueue
-from kvnode.server.gateway.responses.responses import OwnResponses, ResponseWriters
+from kvnode.server.gateway.responses.responses import (
+    GrpcResponseWriter,
+    OwnResponses,
+    ResponseWriters,
+)
 from kvnode.server.gateway.writes.compaction_waiters import CompactionWaiters
 from kvnode.server.gateway.writes.dispatcher import Dispatcher
 from kvnode.server.gateway.writes.open_proposals import OpenProposals
@@ -105,6 +107,19 @@ class RequestPaths:
 def batch_bytes_max(config: Config) -> int:
     """Return the size limit of a batch of puts or transactions."""
     return min(ENTRY_BYTES_MAX, max(config.max_request_bytes, 16 * MIB))
+
+
+def create_http2(config: Config, accounts: MemoryAccounts, admission: Admission) -> Http2:
+    """Create the gRPC server. `accounts` tracks the memory held for clients."""
+    return Http2(
+        accounts=accounts,
+        admission=admission,
+        max_streams=config.max_concurrent_streams,
+        max_message_bytes=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
+        ping_min_us=int(config.grpc_keepalive_min_time * 1e6),
+        ping_interval_us=int(config.grpc_keepalive_interval * 1e6),
+        ping_timeout_us=int(config.grpc_keepalive_timeout * 1e6),
+    )
 
 
 def create_paths(

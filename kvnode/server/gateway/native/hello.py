@@ -27,7 +27,7 @@ from kvnode.base.wire.protocol import VERSION, Limit
 from kvnode.net.native import ITEM_BYTES
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.admission.admission import Login
-from kvnode.server.gateway.context.node import Caller
+from kvnode.server.gateway.context.callers import Caller
 from kvnode.server.gateway.member.local_member import LocalMember
 from kvnode.server.gateway.native.native_connections import NativeConnections
 from kvnode.server.gateway.native.waiting_requests import WaitingRequests

@@ -12,6 +12,7 @@ from math import ceil
 from kvnode._core.shared import meters
 from kvnode.server.gateway.admission.memory_guard import MemoryGuard, ProcessMemory
 from kvnode.server.gateway.context.turns import TurnScheduler
+from kvnode.server.gateway.http.site import HttpSite
 from kvnode.server.gateway.member.local_member import LocalMember
 from kvnode.server.gateway.member.paths import RequestPaths, batch_bytes_max
 from kvnode.server.gateway.member.readiness import Readiness
@@ -21,7 +22,7 @@ from kvnode.server.gateway.native.native_connections import NativeConnections
 from kvnode.server.gateway.native.port import NativePort
 from kvnode.server.gateway.ports.balancer import ConnectionBalancer
 from kvnode.server.gateway.ports.grpc_services import GrpcServices
-from kvnode.server.gateway.ports.http_site import HttpSite
+from kvnode.server.gateway.ports.http_ports import HttpPorts
 from kvnode.server.gateway.ports.listener import ClientListener
 from kvnode.server.gateway.responses.slow_log import FLUSH_SECONDS, SlowLog, StageSampler
 from kvnode.server.gateway.watches.watch_service import WatchService
@@ -65,9 +66,17 @@ class ClientPorts:
             source.reports.start(member.request_log, member.request_log.wants_all)
         self.listener = self._create_listener()
         turns.when_serving(services.start)
-        self.http = HttpSite(
-            context, turns, member, readiness, paths.proposer, watches.hub, self.listener
+        site = HttpSite(
+            context,
+            turns,
+            member,
+            readiness,
+            paths.proposer,
+            watches.hub,
+            paths.http2,
+            self.listener.certificates,
         )
+        self.http = HttpPorts(context, turns, site, self.listener)
 
     def _create_native_port(
         self, pump: Callable[[], None], restart: Callable[[str], None]

@@ -1,4 +1,4 @@
-"""Sets up a gateway's gRPC server and routes etcd's methods to their implementations.
+"""Routes etcd's methods to their implementations, on a gateway's gRPC server.
 
 The frequent methods go to `handlers/grpc_kv`, and the rest to those in `handlers/routes`. The
 watch and lease services add their own routes. The sockets belong to `listener`.
@@ -9,17 +9,16 @@ from __future__ import annotations
 import math
 
 from kvnode.base.codes import STATUS, Code, Kind
-from kvnode.base.limits import GRPC_OVERHEAD_BYTES, PUBLISH_MESSAGE_BYTES_MAX
+from kvnode.base.limits import PUBLISH_MESSAGE_BYTES_MAX
 from kvnode.base.system.clock import random_u64
 from kvnode.config.node_config import Config
-from kvnode.server.gateway.admission.admission import Admission
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.context.cluster_view import ClusterView
-from kvnode.server.gateway.context.node import NodeInterface
 from kvnode.server.gateway.context.turns import QUIET_SECONDS, TurnScheduler
 from kvnode.server.gateway.grpc.connection import Http2
-from kvnode.server.gateway.handlers.grpc_kv import METHODS, GrpcResponseWriter, KvMethods
+from kvnode.server.gateway.handlers.grpc_kv import METHODS, KvMethods
 from kvnode.server.gateway.handlers.routes import ALWAYS_SERVED, attach
+from kvnode.server.gateway.member.local_member import LocalMember
+from kvnode.server.gateway.responses.responses import GrpcResponseWriter
 from kvnode.server.gateway.writes.dispatcher import Dispatcher
 
 END_STREAMS_SECONDS = 0.2
@@ -29,19 +28,6 @@ def lease_ttl_min(config: Config) -> int:
     """Return 1.5 election timeouts in seconds, so that no lease expires during an election."""
     ticks = 3 * (config.election_timeout // config.heartbeat_interval) // 2
     return math.ceil(ticks * config.heartbeat_interval / 1000)
-
-
-def create_http2(config: Config, accounts: MemoryAccounts, admission: Admission) -> Http2:
-    """Create the gRPC server. `accounts` tracks the memory held for clients."""
-    return Http2(
-        accounts=accounts,
-        admission=admission,
-        max_streams=config.max_concurrent_streams,
-        max_message_bytes=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
-        ping_min_us=int(config.grpc_keepalive_min_time * 1e6),
-        ping_interval_us=int(config.grpc_keepalive_interval * 1e6),
-        ping_timeout_us=int(config.grpc_keepalive_timeout * 1e6),
-    )
 
 
 class GrpcServices:
@@ -55,7 +41,7 @@ class GrpcServices:
         dispatcher: Dispatcher,
         turns: TurnScheduler,
         cluster: ClusterView,
-        node: NodeInterface,
+        node: LocalMember,
     ) -> None:
         self.http2 = http2
         self.turns = turns

@@ -65,6 +65,12 @@ cdef class ResponseWriter:
     cdef bint flush(self) except? True
 
 
+cdef class GrpcResponseWriter(ResponseWriter):
+    cdef bint awake  # a turn has been requested
+
+    cdef int request_turn(self, wake) except -1
+
+
 cdef class ResponseWriters:
     cdef list writers
     cdef readonly MemoryAccounts accounts

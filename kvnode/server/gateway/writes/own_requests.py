@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from kvnode.base.codes import USER_NODE, Code
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.context.node import Caller, Done
+from kvnode.server.gateway.context.callers import Caller, Done
 from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.gateway.responses.responses import OwnResponses
 from kvnode.server.gateway.writes.dispatcher import Dispatcher

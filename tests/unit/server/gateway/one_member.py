@@ -23,9 +23,13 @@ from kvnode.server.gateway.admission.admission import Admission
 from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.context.deadlines import Deadlines
 from kvnode.server.gateway.grpc.connection import Http2
-from kvnode.server.gateway.handlers.grpc_kv import METHODS, GrpcResponseWriter, KvMethods
+from kvnode.server.gateway.handlers.grpc_kv import METHODS, KvMethods
 from kvnode.server.gateway.reads.read_queue import ReadQueue
-from kvnode.server.gateway.responses.responses import OwnResponses, ResponseWriters
+from kvnode.server.gateway.responses.responses import (
+    GrpcResponseWriter,
+    OwnResponses,
+    ResponseWriters,
+)
 from kvnode.server.gateway.writes.compaction_waiters import CompactionWaiters
 from kvnode.server.gateway.writes.dispatcher import Dispatcher
 from kvnode.server.gateway.writes.proposer import Proposer

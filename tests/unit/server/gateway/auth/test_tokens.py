@@ -30,7 +30,7 @@ from kvnode.server.gateway.auth.jwt_tokens import METHODS, JwtKeys, SignedTokens
 from kvnode.server.gateway.auth.login_queue import LoginAttempt
 from kvnode.server.gateway.auth.passwords import PasswordHasher
 from kvnode.server.gateway.auth.simple_tokens import TICK_TOKENS_MAX, SimpleTokens, digest
-from kvnode.server.gateway.context.node import NumberedUser
+from kvnode.server.gateway.auth.stored_users import NumberedUser
 
 CURVES = {"ES256": ec.SECP256R1, "ES384": ec.SECP384R1, "ES512": ec.SECP521R1}
 

@@ -12,9 +12,11 @@ from kvnode.config.validation import complete
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import POOL, health_pb2, kvnodepb_pb2, reflection_pb2, reflection_v1alpha_pb2
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.context.node import Done, HashOfKeys, MemberStatus
+from kvnode.server.gateway.context.callers import Done
 from kvnode.server.gateway.handlers.routes import NATIVE_HANDLERS, attach, serve_native
 from kvnode.server.gateway.handlers.rpc_table import RPCS
+from kvnode.server.gateway.maintenance.hash_queue import HashOfKeys
+from kvnode.server.gateway.member.status import MemberStatus
 from kvnode.state.members import MemberTable
 from tests.support.faults.random_protobuf import corrupt_bytes, fill
 from tests.unit.server.gateway.handlers.calls import Router

@@ -14,8 +14,12 @@ from kvnode.client.load import ClientLoad, ClusterLoad, decode_load, grouped, le
 from kvnode.net.frames import Frame, LoadQuery
 from kvnode.net.members import Member
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.server.gateway.handlers.load import limit_problem
-from kvnode.server.gateway.load.queries import ANSWER_SECONDS, WAITING_MAX, LoadQueries
+from kvnode.server.gateway.load.queries import (
+    ANSWER_SECONDS,
+    WAITING_MAX,
+    LoadQueries,
+    limit_problem,
+)
 from kvnode.server.gateway.load.tables import OTHERS
 from tests.unit.server.gateway.load.metered_member import HOST, MeteredMember
 
@@ -26,12 +30,11 @@ class Asker(MeteredMember):
     def __init__(self, members: int) -> None:
         super().__init__()
         rows = [Member(n, f"n{n}", ()) for n in range(1, members + 1)]
-        node = Mock(member_id=1, members=lambda: rows, header=lambda: None)
         self.sent: list[bytes] = []
         self.done = Mock()
         leases = {(b"ann", HOST.encode(), b""): 7}
         self.load_queries = LoadQueries(
-            node, 0, 1, self.turns, self.tables, self.send, lambda: leases
+            1, lambda: rows, lambda: None, 0, 1, self.turns, self.tables, self.send, lambda: leases
         )
 
     def send(self, kind: int, payload: bytes) -> None:
