@@ -16,15 +16,15 @@ import tomllib
 from collections import ChainMap
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from graphlib import CycleError, TopologicalSorter
-from importlib.util import resolve_name
 from pathlib import Path
 
+from tools import layers
 from tools.result_types import declared_types, untyped_results
 
 ROOT = Path(__file__).resolve().parents[1]
 LINES_MAX = {".py": 650, ".pyx": 1000, ".h": 400}
-# These modules also run in the simulator, so they must not use clocks, sockets or disks.
+# These modules, and all Cython files, also run in the simulator. So they must not use clocks,
+# sockets or disks.
 SANS_IO = (
     "_core/",
     "base/",
@@ -57,38 +57,10 @@ OUTSIDE_ALLOWED: dict[str, set[str]] = {
     "net/tls/tls_transport.pyx": {"asyncio"},
     "server/stack_dumps.pyx": {"threading"},
 }
-# The folders of _core. Each imports only from the rows after its own, and from base.
-CORE_ORDER = (
-    ("gateway", "loadgen"),
-    ("watch", "client"),
-    ("http2",),
-    ("admission", "state"),
-    ("auth", "etcd_files", "load"),
-    ("lease",),
-    ("txn",),
-    ("mvcc",),
-    ("storage", "wal", "net", "codec", "web"),
-    ("bytes",),
-    ("shared",),
-)
-# The parts of _core that belong to the client and the tools, and those that a node uses too.
-CORE_OF_TOOLS = ("client", "loadgen")
-CORE_SHARED = (
-    "bytes",
-    "codec",
-    "shared",
-    "http2.nghttp2",
-    "etcd_files.bolt_reader",
-    "etcd_files.summary",
-)
 FOLDERS = (".ci", ".github", "bench", "bindings", "deploy", "examples", "kvnode", "tests", "tools")
 EXEMPT = Path(__file__).with_name("lint_exempt.txt")
 CYTHON = ("kvnode", "tests/ext")
-SETTINGS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]
-CYTHON_LINT = SETTINGS["cython-lint"]
-IMPORT = re.compile(
-    r"^[ \t]*(?:from +([\w.]+) +)?c?import +(\([^)]*\)|(?:\\\n|[^\n#])+)", re.MULTILINE
-)
+CYTHON_LINT = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["cython-lint"]
 TEST_IMPORT = re.compile(r"^\s*(?:from|import) tests\.[\w., ]*\btest_\w+", re.MULTILINE)
 C_CLASS = re.compile(r"^cdef class (\w+)(?:\((\w+)\))?:.*\n((?: .*\n|\n)*)", re.MULTILINE)
 UNSAFE = re.compile(r"\b(recv_pyobj|send_pyobj|pickle\.|marshal\.loads|eval\(|exec\()")
@@ -136,16 +108,6 @@ def files_to_lint() -> list[Path]:
             folders[:] = set(folders) - {"node_modules", "__pycache__"}
             found.update(Path(folder, name).relative_to(ROOT) for name in names)
     return sorted(found - set(map(Path, EXEMPT.read_text().splitlines())))
-
-
-def imported_names(path: Path) -> list[str]:
-    """Returns the full name of everything that a file imports or cimports."""
-    folder = ".".join(path.relative_to(ROOT).parent.parts)
-    found = []
-    for package, names in IMPORT.findall(path.read_text()):
-        prefix = resolve_name(package, folder) + "." if package else ""
-        found += [prefix + name for name in re.sub(r"#.*|\bas +\w+|[(),\\]", " ", names).split()]
-    return found
 
 
 def check_ruff() -> list[str]:
@@ -235,80 +197,11 @@ def check_cython() -> list[str]:
 
 
 def check_layers() -> list[str]:
-    return tool("lint-imports", "--no-cache")
+    return layers.layer_findings(layers.read_imports(ROOT, sources()))
 
 
-def check_core() -> list[str]:
-    """Checks the imports of _core against CORE_ORDER. import-linter reads no Cython or stubs."""
-    core, out = ROOT / "kvnode/_core", []
-    rows = {folder: row for row, folders in enumerate(CORE_ORDER) for folder in folders}
-    for path in sources():
-        if not path.is_relative_to(core) or path.parent == core:
-            continue
-        place, folder = path.relative_to(ROOT), path.relative_to(core).parts[0]
-        if folder not in rows:
-            out.append(f"{place}: add {folder} to CORE_ORDER in tools/checks.py")
-            continue
-        below = [f"_core.{other}" for other in rows if rows[other] > rows[folder]]
-        allowed = tuple(f"kvnode.{package}." for package in ("base", f"_core.{folder}", *below))
-        out += [
-            f"{place}: _core/{folder} must not import {name}"
-            for name in imported_names(path)
-            if name.partition(".")[0] == "kvnode" and not f"{name}.".startswith(allowed)
-        ]
-    return out
-
-
-def check_cython_layers() -> list[str]:
-    """Checks that Cython outside _core imports only from its own folder, _core and base."""
-    out = []
-    for path in sources():
-        place = path.relative_to(ROOT)
-        if place.parts[0] == "kvnode" and place.parts[1] != "_core" and path.suffix == ".pyx":
-            allowed = tuple(f"kvnode.{package}." for package in ("base", "_core", place.parts[1]))
-            out += [
-                f"{place}: must not import {name}"
-                for name in imported_names(path)
-                if name.startswith("kvnode.") and not name.startswith(allowed)
-            ]
-    return out
-
-
-def is_within(name: str, packages: list[str]) -> bool:
-    return any(f"{name}.".startswith(f"{package}.") for package in packages)
-
-
-def check_products() -> list[str]:
-    """Keeps the node apart from the client and the tools, where import-linter can't.
-
-    It sees neither compiled modules, nor that `from kvnode import Client` imports the client.
-    """
-    packages = {
-        contract["id"]: contract["source_modules"]
-        for contract in SETTINGS["importlinter"]["contracts"]
-        if "id" in contract
-    }
-    core_of_tools = [f"kvnode._core.{name}" for name in CORE_OF_TOOLS]
-    core_for_tools = core_of_tools + [f"kvnode._core.{name}" for name in CORE_SHARED]
-
-    def crosses(module: str, name: str) -> bool:
-        if is_within(module, packages["tools"] + core_of_tools):
-            return is_within(name, ["kvnode._core"]) and not is_within(name, core_for_tools)
-        if is_within(module, [*packages["node"], "kvnode._core"]):
-            is_export = re.fullmatch(r"kvnode(\.\w+)?", name) and name != "kvnode.__version__"
-            return bool(is_export) or is_within(name, core_of_tools)
-        return False
-
-    out = []
-    for path in sources():
-        place = path.relative_to(ROOT)
-        if place.parts[0] == "kvnode":
-            out += [
-                f"{place}: {name} belongs to the other product"
-                for name in imported_names(path)
-                if crosses(".".join(place.parts), name)
-            ]
-    return out
+def check_cycles() -> list[str]:
+    return layers.cycle_findings(layers.read_imports(ROOT, sources()))
 
 
 def check_lock() -> list[str]:
@@ -319,43 +212,6 @@ def check_lock() -> list[str]:
     return tool("uv", "lock", "--check", "--offline", f"--python={sys.executable}") + [
         f"uv.lock names {host}, but must name only PyPI" for host in foreign
     ]
-
-
-def check_cycles() -> list[str]:
-    """Finds import cycles between modules, and between the folders of server/.
-
-    Type-only imports and cimports count too.
-    """
-    modules: dict[str, list[str]] = {}
-    for path in sources():
-        place = path.relative_to(ROOT)
-        if place.parts[0] == "kvnode" and path.suffix != ".h":
-            module = ".".join(place.with_suffix("").parts).removesuffix(".__init__")
-            modules.setdefault(module, []).extend(imported_names(path))
-    graph = {
-        module: {name if name in modules else name.rpartition(".")[0] for name in names} - {module}
-        for module, names in modules.items()
-    }
-    return cycle_in(graph) or cycle_in(graph_of_children(graph, "kvnode.server"))
-
-
-def graph_of_children(graph: dict[str, set[str]], package: str) -> dict[str, set[str]]:
-    """Reduces the imports of modules to those between the folders and files of one package."""
-    child = re.compile(rf"{re.escape(package)}\.\w+")
-    children: dict[str, set[str]] = {}
-    for module, imported in graph.items():
-        if source := child.match(module):
-            targets = {target[0] for name in imported if (target := child.match(name))}
-            children.setdefault(source[0], set()).update(targets - {source[0]})
-    return children
-
-
-def cycle_in(graph: dict[str, set[str]]) -> list[str]:
-    try:
-        TopologicalSorter(graph).prepare()
-    except CycleError as error:
-        return ["import cycle: " + " <- ".join(error.args[1])]
-    return []
 
 
 def check_test_imports() -> list[str]:
@@ -464,13 +320,10 @@ def check_outside() -> list[str]:
         if place.parts[0] != "kvnode" or path.suffix == ".pyi":
             continue
         name = "/".join(place.parts[1:])
+        is_sans_io = name.startswith(SANS_IO) or path.suffix in (".pyx", ".pxd")
         for number, line in enumerate(text.splitlines(), 1):
             match = OUTSIDE.match(line)
-            if (
-                match
-                and name.startswith(SANS_IO)
-                and match[1] not in OUTSIDE_ALLOWED.get(name, set())
-            ):
+            if match and is_sans_io and match[1] not in OUTSIDE_ALLOWED.get(name, set()):
                 out.append(f"{place}:{number}: sans-I/O code must not import {match[1]}")
             if UNSAFE.search(line):
                 out.append(f"{place}:{number}: object serialization, eval and exec are forbidden")
@@ -484,9 +337,6 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "typed": check_typed,
     "cython-lint": check_cython,
     "layers": check_layers,
-    "core": check_core,
-    "cython-layers": check_cython_layers,
-    "products": check_products,
     "lock": check_lock,
     "cycles": check_cycles,
     "test-imports": check_test_imports,

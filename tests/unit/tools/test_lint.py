@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tools import checks
+from tools import checks, layers
 
 
 @pytest.fixture
@@ -22,8 +22,8 @@ def test_cython_outside_core_must_not_import_upward(core: Path) -> None:
     folder = core.parents[1] / "raft"
     folder.mkdir()
     (folder / "codec.pyx").write_text("from . import types\nfrom kvnode.server import loop\n")
-    assert checks.check_cython_layers() == [
-        "kvnode/raft/codec.pyx: must not import kvnode.server.loop"
+    assert checks.check_layers() == [
+        "kvnode/raft/codec.pyx: raft must not import kvnode.server.loop"
     ]
 
 
@@ -46,8 +46,8 @@ def test_cython_outside_core_must_not_import_upward(core: Path) -> None:
 def test_core_must_not_import_upward(core: Path, suffix: str, text: str, name: str) -> None:
     allowed = "from kvnode.base import a\nfrom kvnode._core.bytes cimport b\nfrom . import c\n"
     (core / f"log{suffix}").write_text(allowed + text)
-    assert checks.check_core() == [
-        f"kvnode/_core/wal/log{suffix}: _core/wal must not import {name}"
+    assert checks.check_layers() == [
+        f"kvnode/_core/wal/log{suffix}: _core.wal must not import {name}"
     ]
 
 
@@ -55,9 +55,10 @@ def test_core_must_not_import_upward(core: Path, suffix: str, text: str, name: s
     ("place", "package", "name"),
     [
         ("backup/a.py", "kvnode._core.mvcc.range_reader", "RangeReader"),
-        ("_core/loadgen/a.pyx", "kvnode._core.state", "machine"),
-        ("_core/gateway/a.pyx", "kvnode._core.client", "forks"),
+        ("loadgen/a.pyx", "kvnode._core.state", "machine"),
+        ("server/a.pyx", "kvnode.client.concurrency", "forks"),
         ("server/a.py", "kvnode.loadgen.sending.tally", "Tally"),
+        ("net/a.py", "kvnode._core.wal", "wal_records"),
         ("server/a.py", "kvnode", "Client"),
     ],
 )
@@ -67,24 +68,22 @@ def test_a_product_must_not_import_the_other(
     path = core.parents[1] / place
     path.parent.mkdir()
     path.write_text(f"from kvnode._core.codec import messages\nfrom {package} import {name}\n")
-    assert checks.check_products() == [
+    assert checks.check_layers() == [
         f"kvnode/{place}: {package}.{name} belongs to the other product"
     ]
 
 
-def test_a_new_folder_of_core_needs_a_place_in_the_order(core: Path) -> None:
+def test_a_new_folder_of_core_needs_a_layer(core: Path) -> None:
     (core.rename(core.with_name("logs")) / "a.pyx").touch()
-    assert checks.check_core() == [
-        "kvnode/_core/logs/a.pyx: add logs to CORE_ORDER in tools/checks.py"
+    assert checks.check_layers() == [
+        "kvnode/_core/logs/a.pyx: add its package to LAYERS in tools/layers.py"
     ]
 
 
-@pytest.mark.parametrize("folder", [folder for row in checks.CORE_ORDER for folder in row])
-def test_a_folder_of_core_names_its_python_counterpart(folder: str) -> None:
-    package = checks.ROOT / "kvnode"
-    docstring = (package / "_core" / folder / "__init__.py").read_text().strip('"\n')
-    _, places = docstring.removesuffix(".").split("Python: ")
-    assert places == "none" or all((package / place).exists() for place in places.split(", "))
+@pytest.mark.parametrize("package", [package for row in layers.LAYERS for package in row])
+def test_each_layer_exists(package: str) -> None:
+    path = Path(checks.ROOT, "kvnode", *package.split("."))
+    assert (path / "__init__.py").exists() or path.with_suffix(".py").exists()
 
 
 def test_a_cycle_through_a_stub_is_found(core: Path) -> None:
@@ -94,13 +93,15 @@ def test_a_cycle_through_a_stub_is_found(core: Path) -> None:
     assert checks.check_cycles()
 
 
-def test_a_cycle_between_folders_of_the_server_is_found(core: Path) -> None:
-    server = core.parents[1] / "server"
+@pytest.mark.parametrize("parent", ["server", "client", "server/gateway/http"])
+@pytest.mark.parametrize(("suffix", "keyword"), [(".py", "import"), (".pyx", "cimport")])
+def test_a_cycle_between_folders_is_found(core, parent, suffix, keyword):
+    top, package = core.parents[1] / parent, f"kvnode.{parent.replace('/', '.')}"
     for folder in "relay", "supervisor/nested":
-        (server / folder).mkdir(parents=True)
-    (server / "relay/a.py").write_text("from .b import B\nfrom ..supervisor.c import C")
+        (top / folder).mkdir(parents=True)
+    (top / "relay/a.py").write_text("from .b import B\nfrom ..supervisor.c import C")
     assert not checks.check_cycles()
-    (server / "supervisor/nested/d.py").write_text("from kvnode.server.relay.b import B")
+    (top / f"supervisor/nested/d{suffix}").write_text(f"from {package}.relay.b {keyword} B")
     assert checks.check_cycles()
 
 
