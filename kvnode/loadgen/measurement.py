@@ -164,8 +164,8 @@ class LoadDriver:
         allowed = self._quota.begin(delete_bytes(self._sets), needed_bytes)
         self._allow(answered=0, room=allowed if allowed >= needed_bytes else 0)
         readings = servers.read() if servers else {}
-        guard = threading.Thread(target=self._renew_login_and_quota, daemon=True)
-        guard.start()
+        renewer = threading.Thread(target=self._renew_login_and_quota, daemon=True)
+        renewer.start()
         switch_seconds = sys.getswitchinterval()
         cpu = time.process_time()
         sys.setswitchinterval(SWITCH_SECONDS)
@@ -186,7 +186,7 @@ class LoadDriver:
         finally:
             gc.unfreeze()
             sys.setswitchinterval(switch_seconds)
-            guard.join()
+            renewer.join()
             self._quota.end(delete_bytes(self._sets), has_written=self._loop.written_bytes > 0)
         measurement = self._result(cpu, observer.stopped)
         return replace(measurement, servers=server_figures, notes=measurement.notes + notes)
@@ -234,9 +234,9 @@ class LoadDriver:
                     self._loop.written_bytes > self._quota_due_bytes
                     or time.monotonic() > self._quota_due_at
                 ):
-                    self._renew_claim()
+                    self._renew_reservation()
 
-    def _renew_claim(self) -> None:
+    def _renew_reservation(self) -> None:
         loop = self._loop
         answered = loop.answered_bytes
         # The store's size will show the answered writes. The claim must still cover those in

@@ -4,7 +4,7 @@ Only the bytes in use count. Both servers reuse free pages before their files gr
 
 A run tells the others what it may still write by a *claim*: a lease without keys, whose ID holds
 the amount. A lease needs no permission for a common prefix, makes no revision, and expires after
-kill -9. The ID has CLAIM_TAG, 16 random bits, and 16 bits for 1024 times the amount's log2.
+kill -9. The ID has RESERVATION_TAG, 16 random bits, and 16 bits for 1024 times the amount's log2.
 
 Invariants:
   1. A run's claim covers its writes that the sizes may not show yet, and the deletes of its keys.
@@ -35,12 +35,12 @@ COMMIT_SECONDS = 0.15
 """A write shows in a member's size only after its next commit. etcd commits every 0.1 s."""
 UNLIMITED_BYTES = 1 << 60
 STATUS_SECONDS = 1.0
-CLAIM_TAG = 0x6B766265
-CLAIM_SECONDS = 60
+RESERVATION_TAG = 0x6B766265
+RESERVATION_SECONDS = 60
 """A load replaces its claim every few seconds."""
-RESTING_CLAIM_SECONDS = 3600
+RESTING_RESERVATION_SECONDS = 3600
 """Between loads, a claim is small and is not replaced."""
-CLAIM_ATTEMPTS = 20
+RESERVATION_ATTEMPTS = 20
 UNSEEN_RUNS = 50
 """A user who may not list leases leaves room for this many other runs."""
 
@@ -74,12 +74,12 @@ class QuotaShare:
         self._target = target
         self._client = client
         self._clients = {url: target.client(url) for url in target.urls}
-        self._claims: list[int] = []
+        self._reservations: list[int] = []
 
     def close(self) -> None:
         """Withdraws the claim, and disconnects. Call it once sizes include all writes."""
         with suppress(KvnodeError):  # the claim then expires
-            self._claim(amount=0)
+            self._reserve(amount=0)
         for client in self._clients.values():
             client.close()
 
@@ -88,13 +88,13 @@ class QuotaShare:
 
         least: the minimum that the load needs.
         """
-        for _ in range(CLAIM_ATTEMPTS):
-            allowed, enough = self._claim_share(kept, held=0, least=least)
+        for _ in range(RESERVATION_ATTEMPTS):
+            allowed, enough = self._reserve_share(kept, held=0, least=least)
             if enough:
                 return allowed
-            self._claim(kept + 1)  # the others count this run, and shrink their shares
+            self._reserve(kept + 1)  # the others count this run, and shrink their shares
             time.sleep(random.random())  # so that runs that began together drift apart
-        allowed, _ = self._claim_share(kept, held=0, least=least)
+        allowed, _ = self._reserve_share(kept, held=0, least=least)
         return allowed
 
     def renew(self, kept: int, held: int, least: int = 0) -> int:
@@ -103,7 +103,7 @@ class QuotaShare:
         held: the current limit for those further writes. Blocking: for COMMIT_SECONDS.
         """
         time.sleep(COMMIT_SECONDS)
-        allowed, _ = self._claim_share(kept, held, least)
+        allowed, _ = self._reserve_share(kept, held, least)
         return allowed
 
     def end(self, kept: int, has_written: bool) -> None:
@@ -114,63 +114,63 @@ class QuotaShare:
         if has_written:
             time.sleep(COMMIT_SECONDS)
         with suppress(KvnodeError):
-            self._claim(kept, RESTING_CLAIM_SECONDS)
+            self._reserve(kept, RESTING_RESERVATION_SECONDS)
 
-    def _claim_share(self, kept: int, held: int, least: int) -> tuple[int, bool]:
+    def _reserve_share(self, kept: int, held: int, least: int) -> tuple[int, bool]:
         """Claims a share. Returns its size, and False if waiting may bring a much larger one."""
-        others = self._other_claims()
+        others = self._other_reservations()
         room = self.fullest().room - kept
         fair = max(room // (len(others) + 2), 0)  # one part stays free for a new run
         # Waiting can't bring more than the whole room, so such a demand is ignored.
         least = least if least <= room else 0
-        unclaimed = room - sum(others)
-        available = max(unclaimed // 2, held)
+        unreserved = room - sum(others)
+        available = max(unreserved // 2, held)
         wanted = max(min(fair, available), least)
         try:
-            self._claim(kept + max(held, wanted))
+            self._reserve(kept + max(held, wanted))
         except RequestError as error:
             if error.code != Code.NO_SPACE:
                 raise
             return 0, True
         # Another run may have claimed the same space meanwhile, so look again (invariant 2).
         if wanted > held:
-            claimed = sum(self._other_claims())
-            free = self.fullest().room - kept - claimed
+            reserved = sum(self._other_reservations())
+            free = self.fullest().room - kept - reserved
             if free < wanted:
                 wanted = max(free, held)
-                self._claim(kept + wanted)
+                self._reserve(kept + wanted)
         return wanted, wanted >= max(least, fair // 4)
 
-    def _claim(self, amount: int, seconds: int = CLAIM_SECONDS) -> None:
+    def _reserve(self, amount: int, seconds: int = RESERVATION_SECONDS) -> None:
         """Replaces this run's claim. After an error, the next call withdraws what is left."""
         if amount:
-            lease = CLAIM_TAG << 32 | random.getrandbits(16) << 16 | ceil(log2(amount) * 1024)
-            self._claims.append(lease)
+            lease = RESERVATION_TAG << 32 | random.getrandbits(16) << 16 | ceil(log2(amount) * 1024)
+            self._reservations.append(lease)
             try:
                 self._client.grant(seconds, lease)
             except RequestError as error:
                 if error.code != Code.LEASE_EXIST:
                     raise
-                self._claims.pop()
-                return self._claim(amount, seconds)
+                self._reservations.pop()
+                return self._reserve(amount, seconds)
         staying = 1 if amount else 0  # the new claim is the last in the list
-        while len(self._claims) > staying:
+        while len(self._reservations) > staying:
             try:
-                self._client.revoke(self._claims[0])
+                self._client.revoke(self._reservations[0])
             except RequestError as error:
                 if error.code != Code.LEASE_NOT_FOUND:
                     raise
-            del self._claims[0]
+            del self._reservations[0]
 
     def sees_others(self) -> bool:
         """Returns whether the user may read the claims. If not, `least` must be small."""
-        return self._maybe_read_claims() is not None
+        return self._maybe_read_reservations() is not None
 
-    def _other_claims(self) -> list[int]:
-        claims = self._maybe_read_claims()
-        return [0] * UNSEEN_RUNS if claims is None else claims
+    def _other_reservations(self) -> list[int]:
+        reservations = self._maybe_read_reservations()
+        return [0] * UNSEEN_RUNS if reservations is None else reservations
 
-    def _maybe_read_claims(self) -> list[int] | None:
+    def _maybe_read_reservations(self) -> list[int] | None:
         """Returns the amounts that other runs claim, or None if the user may not list them."""
         try:
             leases = self._client.leases().leases
@@ -181,7 +181,7 @@ class QuotaShare:
         return [
             ceil(2 ** ((lease.id & 0xFFFF) / 1024))
             for lease in leases
-            if lease.id >> 32 == CLAIM_TAG and lease.id not in self._claims
+            if lease.id >> 32 == RESERVATION_TAG and lease.id not in self._reservations
         ]
 
     def fullest(self) -> MemberSize:

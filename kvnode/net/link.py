@@ -14,8 +14,9 @@ Worked example, kind 3 with 8 bytes of payload: `03 0700000000000000`.
 Invariants:
   1. A peer's frames arrive complete and in order, until the peer is reported as GONE. The frames
      that a process sends just before it exits may be lost.
-  2. `send` never blocks. Bytes that the socket does not accept are queued and counted in `backlog`.
-     The callers bound this queue: a gateway stops reading from clients above its open-bytes limit.
+  2. `send` never blocks. Bytes that the socket does not accept are queued and counted in
+     `queued_bytes`. The callers bound this queue: a gateway stops reading from clients above its
+     open-bytes limit.
   3. A peer is reported as GONE exactly once, after its process exits or its connection breaks.
      That is after its last delivered frame, and before the first frame of its successor.
 

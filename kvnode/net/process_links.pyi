@@ -8,7 +8,7 @@ from kvnode.net.zeromq.zmq_io import SocketIO
 GONE: int
 
 class Peer:
-    backlog: int
+    queued_bytes: int
     def __init__(self, key: object) -> None: ...
     @property
     def key(self) -> object: ...

@@ -76,13 +76,13 @@ cdef class Peer:
         self.has_spoken = True
 
     @property
-    def backlog(self):
+    def queued_bytes(self):
         """The bytes that are queued for it in this process. Only simulated links set it."""
         return kv_shared_add(self.held, 0) - 1
 
-    @backlog.setter
-    def backlog(self, size_t size):
-        kv_shared_add(self.held, size - self.backlog)
+    @queued_bytes.setter
+    def queued_bytes(self, size_t size):
+        kv_shared_add(self.held, size - self.queued_bytes)
 
 
 cdef class ProcessLinks(Poller):

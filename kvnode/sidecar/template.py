@@ -31,7 +31,7 @@ from jinja2.sandbox import SandboxedEnvironment
 
 from kvnode.sidecar.printing import PRINTING, printed
 from kvnode.sidecar.template_files import TemplateFiles
-from kvnode.sidecar.type_checks import CHECKS, METHOD, guard_builtins
+from kvnode.sidecar.type_checks import CHECKS, METHOD, check_builtins
 
 _CAUSES: dict[type, str] = {
     TemplateNotFound: "template not found: ",
@@ -106,7 +106,7 @@ class _TrackingEnvironment(SandboxedEnvironment):
         for name in (*CONVERSIONS, *CHECKS, "trim", "lower", "upper"):
             self.filters[name] = partial(self._convert, self.filters[name])
         self.filters[METHOD] = self.method
-        guard_builtins(self)
+        check_builtins(self)
         self.forget()
 
     def forget(self) -> None:

@@ -168,7 +168,7 @@ def _checks_by_field(node: nodes.Node) -> dict[str, str]:
 
 
 class _ComparisonsToTests(NodeTransformer):
-    """Turns `a == b` into `a is eq(b)`, so that the checks of `guard_builtins` see both sides."""
+    """Turns `a == b` into `a is eq(b)`, so that the checks of `check_builtins` see both sides."""
 
     def visit_Compare(self, node: nodes.Compare) -> nodes.Expr:
         self.generic_visit(node)
@@ -180,7 +180,7 @@ class _ComparisonsToTests(NodeTransformer):
         return nodes.Not(test, lineno=node.lineno) if right.op == "notin" else test
 
 
-def guard_builtins(jinja: SandboxedEnvironment) -> None:
+def check_builtins(jinja: SandboxedEnvironment) -> None:
     """Makes Jinja2's own filters, tests and + call CHECKS.
 
     `jinja` must have CHECKS as filters, and must intercept +.

@@ -53,7 +53,7 @@ cdef class EchoMethods(MethodHandler):
     cdef int on_open(self, CallHandle call, int method) except -1:
         self.note("open", call, method)
         if method == 4:
-            self.members[call.number] = call.generation
+            self.members[call.number] = call.reuse_count
         return 0
 
     cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
@@ -67,8 +67,8 @@ cdef class EchoMethods(MethodHandler):
         elif method == 4:
             m = shared_new(n)
             memcpy(m.data, p, n)
-            for number, generation in self.members.items():
-                self.calls.send_tail(CallHandle(number, generation), p, 0, m)
+            for number, reuse_count in self.members.items():
+                self.calls.send_shared(CallHandle(number, reuse_count), p, 0, m)
             shared_drop(m)
         else:
             self.left[call.number] = int(p[:n])

@@ -7,7 +7,7 @@ from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport KeyValue
 from kvnode._core.mvcc.counts cimport (
     KeyCounter,
-    KeyTally,
+    KeyCounts,
     RecordPosition,
     counter_add,
     counter_flush,
@@ -228,7 +228,7 @@ cdef class CounterProbe:
             txn.txn,
             slice_of(key),
             RecordPosition(main, sub),
-            KeyTally(live, entries),
+            KeyCounts(live, entries),
         )
 
     def flush(self, WriteTxn txn not None):

@@ -55,7 +55,7 @@ cdef class LocalCalls(CallTransport):
         """Opens a call to method `number` and returns its handle."""
         cdef Stream s = Stream()
         s.call.number = self.next_number
-        s.call.generation = 7
+        s.call.reuse_count = 7
         s.methods = methods
         s.number = number
         s.messages = []
@@ -104,7 +104,7 @@ cdef class LocalCalls(CallTransport):
 
     cdef Stream find(self, CallHandle call):
         cdef Stream s = self.streams.get(call.number)
-        if s is None or s.call.generation != call.generation or s.status is not None:
+        if s is None or s.call.reuse_count != call.reuse_count or s.status is not None:
             return None
         return s
 
@@ -140,7 +140,7 @@ cdef class LocalCalls(CallTransport):
     cdef int undo_message(self, CallHandle call) except -1:
         return 0
 
-    cdef int send_tail(
+    cdef int send_shared(
         self, CallHandle call, const uint8_t *head, size_t n, SharedBytes *tail
     ) except -1:
         cdef bytes message

@@ -463,8 +463,8 @@ class Mvcc:
         body += b"".join(sub(2, num(1, i) + num(2, c)) for i, c in refused)
         body += num(3, first) + num(4, last) + num(5, applied)
         listed = b"".join(varint(i) + varint(c) for i, c in refused)
-        tail = varint(first) + varint(applied) + varint(len(refused)) + listed
-        return body, self.outcome(kind, False, tail)
+        outcome_body = varint(first) + varint(applied) + varint(len(refused)) + listed
+        return body, self.outcome(kind, False, outcome_body)
 
     # --- leases
 
@@ -521,12 +521,12 @@ class Mvcc:
         if writes and self.no_space:
             raise Refused(Code.NO_SPACE)
 
-    def outcome(self, kind: int, partial: bool, tail: bytes = b"") -> bytes:
-        partial = partial or len(tail) > OUTCOME_BYTES_MAX
+    def outcome(self, kind: int, partial: bool, outcome_body: bytes = b"") -> bytes:
+        partial = partial or len(outcome_body) > OUTCOME_BYTES_MAX
         head = varint(0) + varint(kind << 1 | partial) + varint(self.revision)
         if partial:
-            tail = tail[:1] if kind == Kind.TXN else b""
-        return head + tail
+            outcome_body = outcome_body[:1] if kind == Kind.TXN else b""
+        return head + outcome_body
 
     # --- transactions
 

@@ -43,7 +43,7 @@ from kvnode.server.offline.quorum_recovery import entries_after, stopped_log
 from kvnode.server.offline.replay import apply_entries
 from kvnode.server.offline.snapshot import save_stopped
 from kvnode.storage.memtable_registry import MemtableRegistry
-from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, decode_tail
+from kvnode.storage.snapshot.file_format import FOOTER_BYTES, SnapshotID, decode_footer
 from kvnode.storage.snapshot.receive import IncomingFolder
 from kvnode.storage.store import open_database
 from tests.oracle.envelope import parse_batch
@@ -122,9 +122,9 @@ def pack(folder: Path, tarball: Path) -> None:
 def receive_member_snapshot(file: Path, state: Path) -> SnapshotID:
     """Puts it into a member's folder `state`, as a transfer from the leader does."""
     data = file.read_bytes()
-    tail = decode_tail(data[-TAIL_BYTES:])
-    name = SnapshotID(tail.index, tail.term, tail.file, len(data))
-    incoming = IncomingFolder(state, tail.cluster, name)
+    footer = decode_footer(data[-FOOTER_BYTES:])
+    name = SnapshotID(footer.index, footer.term, footer.file, len(data))
+    incoming = IncomingFolder(state, footer.cluster, name)
     incoming.open()
     incoming.write(0, data)
     incoming.finish()

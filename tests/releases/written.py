@@ -240,7 +240,7 @@ def _log_and_snapshot() -> Iterator[Sample]:
     yield Sample("segment head", log_state.encode_head(segment, state, 12, 13), log_state.VERSION)
     yield Sample("snapshot record", log_state.encode_snapshot(1, b"c", 2, "3-4"), log_state.VERSION)
     yield Sample(
-        "snapshot tail", file_format.SnapshotTail(1, 2, 3, 4, 5, 6).encode(), file_format.VERSION
+        "snapshot tail", file_format.SnapshotFooter(1, 2, 3, 4, 5, 6).encode(), file_format.VERSION
     )
 
 

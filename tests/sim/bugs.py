@@ -53,7 +53,7 @@ from kvnode.server.consensus.catch_up.snapshot_transfer import (
 )
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.entry_path import EntryPath
-from kvnode.server.consensus.safeguards import stale_copy_guard
+from kvnode.server.consensus.safeguards import stale_copy_detector
 from kvnode.server.gateway.admission.admission import Admission
 from kvnode.server.gateway.member import paths
 from kvnode.server.gateway.reads.linearizable_reads import LinearizableReads
@@ -225,13 +225,13 @@ class HigherCount(Started, layout="QB*"):
 
 def older_copy_not_refused(patch: Patch) -> None:
     """The starts of a frame's sender are not checked."""
-    patch.setattr(stale_copy_guard, "Started", AnyStart)
+    patch.setattr(stale_copy_detector, "Started", AnyStart)
     patch.setattr(SenderCheck, "fatal_refusal", lambda known, header: None)
 
 
 def higher_start_count_not_refused(patch: Patch) -> None:
     """A copy is accepted once it has been started more often than the original."""
-    patch.setattr(stale_copy_guard, "Started", HigherCount)
+    patch.setattr(stale_copy_detector, "Started", HigherCount)
 
 
 def start_counts_not_recorded(patch: Patch) -> None:
@@ -333,14 +333,14 @@ def incomplete_snapshot_accepted(patch: Patch) -> None:
             sender.outcome = TransferOutcome.COMPLETE
         return chunk
 
-    def try_claim(transfers: IncomingSnapshots, message: Message) -> bool:
-        transfers.claimed = message.snapshot
+    def try_pin(transfers: IncomingSnapshots, message: Message) -> bool:
+        transfers.pinned = message.snapshot
         if message.snapshot is not None and transfers.phase is _InstallPhase.IDLE:
             transfers._enter(_InstallPhase.OFFERED)
         return message.snapshot is not None
 
     patch.setattr(ChunkSender, "take", take)
-    patch.setattr(IncomingSnapshots, "try_claim", try_claim)
+    patch.setattr(IncomingSnapshots, "try_pin", try_pin)
 
 
 def chunks_written_in_arrival_order(patch: Patch) -> None:

@@ -21,7 +21,7 @@ class Effect(Enum):
     GATEWAY_EXIT = "consensus loses a gateway"
     CONSENSUS_STALL = "consensus resumes after a stall"
     GATEWAY_STALL = "a gateway resumes after a long stall"
-    GATEWAY_BACKLOG = "frames queue up for a slow gateway"
+    GATEWAY_QUEUE = "frames queue up for a slow gateway"
     APPLY_LAG = "committed entries queue up for a slow or frozen applier"
     CLOCK_DRIFT = "Raft ticks over 30% too fast"
 

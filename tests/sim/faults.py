@@ -77,7 +77,7 @@ class Faults:
             (self.freeze_applier, 14, Effect.APPLY_LAG),
             (self.pause_gateway, 4, Effect.GATEWAY_STALL),
             (self.slow_applier, 14, Effect.APPLY_LAG),
-            (self.slow_gateway, 10, Effect.GATEWAY_BACKLOG),
+            (self.slow_gateway, 10, Effect.GATEWAY_QUEUE),
             (self.clock, 14, Effect.CLOCK_DRIFT),
             (self.partition, 9, Effect.LEADER_LOST),
             (self.one_way, 12, Effect.ONE_WAY_FRAME),

@@ -144,7 +144,7 @@ class Link:
         if not self.inbox:
             self.gateway.loop.on_input(self.on_readable)
         elif self.gateway.loop.is_slow:
-            host.sim.world.count(Effect.GATEWAY_BACKLOG)
+            host.sim.world.count(Effect.GATEWAY_QUEUE)
         self.inbox.append(message)
 
     def resume(self) -> None:

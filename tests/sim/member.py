@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 
 SEGMENT_BYTES = 16 << 10
 CHUNK_BYTES = 8 << 10
-BACKLOG_BYTES = 6000
+LINK_QUEUED_BYTES = 6000
 LOG_KEPT_BYTES = 6000
 LOG = -1  # the WAL's descriptor
 
@@ -275,7 +275,7 @@ class Member:
         assert isinstance(node, CheckedNode)
         node.config = dataclasses.replace(node.config, **self.sim.options)  # type: ignore[arg-type]
         consensus.entries.small_bytes = self.sim.small_bytes
-        consensus.applier.backlog_max = BACKLOG_BYTES
+        consensus.applier.queued_bytes_max = LINK_QUEUED_BYTES
         consensus.outgoing_snapshots.chunk_bytes = CHUNK_BYTES
         kept = consensus.retention
         kept.tail_bytes = self.sim.world.random.choice([0, LOG_KEPT_BYTES])

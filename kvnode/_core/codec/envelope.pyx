@@ -473,7 +473,7 @@ def is_batch(bytes data not None):
     return envelope_check_batch(data, len(data), &groups, &requests) == ITEM_READ
 
 
-cdef void stamp_groups(
+cdef void set_group_times(
     uint8_t *batch, size_t size, uint64_t time_ms, uint64_t stored_max
 ) noexcept nogil:
     """Sets the leader's fields in each group. The state machine refuses a malformed batch."""
@@ -531,5 +531,5 @@ def merge(batches, uint64_t time_ms=0, uint8_t format=ENVELOPE_FORMAT_FIRST, uin
         )
         at += len(batch) - ENVELOPE_HEAD_BYTES
     if time_ms:
-        stamp_groups(out, size, time_ms, stored_max)
+        set_group_times(out, size, time_ms, stored_max)
     return merged

@@ -15,7 +15,7 @@ ctypedef struct RecordPosition:
     uint64_t main
     uint32_t sub
 
-ctypedef struct KeyTally:
+ctypedef struct KeyCounts:
     int64_t live  # keys that are not deleted
     int64_t entries  # index entries, including tombstones
 
@@ -23,7 +23,7 @@ ctypedef struct KeyTally:
 ctypedef struct Block:
     kv_slice lower
     kv_slice upper
-    KeyTally tally
+    KeyCounts tally
 
 # The head of a change, exactly as stored. Its key follows.
 ctypedef struct CountChange:
@@ -47,7 +47,7 @@ cdef void counter_init(KeyCounter *counter) noexcept nogil
 cdef void counter_free(KeyCounter *counter) noexcept nogil
 
 cdef int counter_add(
-    KeyCounter *counter, StoreTxn txn, kv_slice key, RecordPosition at, KeyTally by
+    KeyCounter *counter, StoreTxn txn, kv_slice key, RecordPosition at, KeyCounts by
 ) except -1 nogil
 cdef int counter_flush(KeyCounter *counter, StoreTxn txn) except -1 nogil
 
@@ -78,7 +78,7 @@ cdef void span_free(BlockSpan *span) noexcept nogil
 
 cdef Status block_find(StoreTxn txn, kv_slice key, Block *block) noexcept nogil
 cdef Status block_recount(
-    StoreTxn txn, const Block *block, KeyTally *stored, KeyTally *actual
+    StoreTxn txn, const Block *block, KeyCounts *stored, KeyCounts *actual
 ) noexcept nogil
 
 # Yields the stored changes after a position, in order. Do not write before changes_close.

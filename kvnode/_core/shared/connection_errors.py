@@ -50,7 +50,7 @@ def report(error: BaseException) -> None:
         log.error("an unexpected error ended a call or a connection", exc_info=error)
 
 
-def guarded(work: Callable[..., object], close: Callable[[], object]) -> Callable[..., None]:
+def contain_errors(work: Callable[..., object], close: Callable[[], object]) -> Callable[..., None]:
     """Returns a callback that runs `work`. If that raises, it reports the error and closes."""
 
     def run(*arguments: object) -> None:

@@ -49,7 +49,7 @@ from kvnode._core.lease.owners cimport check_owner_entry
 from kvnode._core.mvcc.counts cimport (
     Block,
     ChangeIter,
-    KeyTally,
+    KeyCounts,
     RecordPosition,
     block_find,
     block_recount,
@@ -425,7 +425,7 @@ cdef bint scan_keys(CheckedStep step, kv_slice start, uint64_t count_max) except
 cdef bint scan_blocks(CheckedStep step, kv_slice start, uint64_t count_max) except -1 nogil:
     """Checks whole blocks from the one of the key `start`, until count_max entries are counted."""
     cdef Block block
-    cdef KeyTally stored, actual
+    cdef KeyCounts stored, actual
     cdef Status rc = block_find(step.txn, start, &block)
     if rc == STATUS_OK and kv_slice_cmp(block.lower, start) > 0:
         report(step, start, b"the key is in no block")

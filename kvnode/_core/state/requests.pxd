@@ -29,7 +29,7 @@ ctypedef struct RequestExecutor:
     SessionTable sessions
     Grants grants  # also holds the state's auth epoch
     kv_arena arena  # the decoded request
-    kv_buf tail  # the part of the outcome after the revision
+    kv_buf outcome_body  # the part of the outcome after the revision
     bint partial  # the response cannot be rebuilt from the outcome
     kv_buf refused  # varints: index and code of each refused item of a batch
     kv_buf leases  # the LeaseEvents of the current call of apply

@@ -20,8 +20,8 @@ Outcome of one request, all varints:
                     DELETE_RANGE: deleted; TXN: succeeded, n, ... again
     PUBLISH, batch  first revision (0 if nothing changed), applied, n, then n times index, code
 
-The part after the revision is the *tail*. Each request appends it to `executor.tail` as it runs.
-`partial` means that the response cannot be rebuilt from the outcome. This applies to ranges,
+The part after the revision is the *tail*. Each request appends it to `executor.outcome_body` as it
+runs. `partial` means that the response cannot be rebuilt from the outcome. This applies to ranges,
 prev_kv, lists of alarms, and anything above OUTCOME_BYTES_MAX. A partial TXN keeps `succeeded`.
 Example: a put at revision 5 without prev_kv: 00 02 05.
 
@@ -208,7 +208,7 @@ cdef void exec_free(RequestExecutor *executor) noexcept nogil:
     sessions_free(&executor.sessions)
     passes_clear(&executor.budget.passes)
     kv_arena_free(&executor.arena)
-    kv_buf_free(&executor.tail)
+    kv_buf_free(&executor.outcome_body)
     kv_buf_free(&executor.txn.path)
     kv_buf_free(&executor.txn.deletes)
     kv_buf_free(&executor.refused)
@@ -255,7 +255,7 @@ cdef Code do_delete(RequestExecutor *executor, kv_slice body, kv_buf *out) excep
     )
     if code == CODE_OK:
         deleted = write_delete(&executor.writer, &request, &executor.head, out)
-        kv_put_varint(&executor.tail, deleted)
+        kv_put_varint(&executor.outcome_body, deleted)
         executor.partial = request.prev_kv and deleted > 0
     return code
 
@@ -287,7 +287,7 @@ cdef Code do_txn(RequestExecutor *executor, kv_slice body, kv_buf *out) except C
     code = code or check_txn(&request, TXN_OPS_UNBOUNDED, &executor.arena)
     check_memory(executor.arena.err)
     code = code or alarm_code(executor, writes=executor.no_space and txn_has_put(&request))
-    code = code or txn_run(&executor.txn, &request, out, &executor.tail)
+    code = code or txn_run(&executor.txn, &request, out, &executor.outcome_body)
     if code == CODE_OK and out != NULL:
         insert_header(out, executor.txn.out_at, update_header(executor))
     executor.partial = executor.txn.partial
@@ -321,9 +321,9 @@ cdef void put_batch_outcome(
     RequestExecutor *executor, int64_t before, uint64_t applied, uint64_t refused
 ) noexcept nogil:
     cdef int64_t first_revision = before + 1 if visible_revision(&executor.writer) > before else 0
-    kv_put_varint(&executor.tail, first_revision)
-    kv_put_varint(&executor.tail, applied)
-    kv_put_varint(&executor.tail, refused)
+    kv_put_varint(&executor.outcome_body, first_revision)
+    kv_put_varint(&executor.outcome_body, applied)
+    kv_put_varint(&executor.outcome_body, refused)
 
 
 cdef Code do_publish(RequestExecutor *executor, kv_slice body) except CODE_RAISED nogil:
@@ -398,7 +398,7 @@ cdef Code do_batch(RequestExecutor *executor, int kind, kv_slice body) except CO
         count += 1
     check_memory(executor.refused.err)
     put_batch_outcome(executor, before, count - refused, refused)
-    kv_put_bytes(&executor.tail, executor.refused.p, executor.refused.n)
+    kv_put_bytes(&executor.outcome_body, executor.refused.p, executor.refused.n)
     kv_buf_trim(&executor.refused, SCRATCH_KEEP)
     return CODE_OK
 
@@ -536,7 +536,7 @@ cdef Code do_end_sessions(RequestExecutor *executor, kv_slice body) except CODE_
         return CODE_USER_NOT_FOUND
     cdef uint32_t *chosen = NULL if everyone else &user
     cdef int64_t ended = sessions_end(&executor.sessions, is_chosen, chosen, &executor.writer.hash)
-    kv_put_varint(&executor.tail, ended)
+    kv_put_varint(&executor.outcome_body, ended)
     return CODE_OK
 
 
@@ -547,8 +547,8 @@ cdef Code do_lease_grant(RequestExecutor *executor, kv_slice body) except CODE_R
     if code != CODE_OK:
         return code
     request.ttl = max(request.ttl, 1)
-    kv_put_varint(&executor.tail, request.id)
-    kv_put_varint(&executor.tail, request.ttl)
+    kv_put_varint(&executor.outcome_body, request.id)
+    kv_put_varint(&executor.outcome_body, request.ttl)
     cdef KeyWriter *writer = &executor.writer
     cdef bint with_index = executor.format >= format_grant_index
     code = lease_grant(
@@ -684,7 +684,7 @@ cdef Code dispatch_other(
 ) except CODE_RAISED nogil:
     """Executes the kinds whose response is built from their outcome."""
     cdef Code code = CODE_UNKNOWN_KIND
-    cdef kv_rd tail
+    cdef kv_rd outcome_body
     if kind in (KIND_PUT_BATCH, KIND_TXN_BATCH):
         code = do_batch(executor, kind, body)
     elif kind == KIND_PUBLISH:
@@ -711,9 +711,9 @@ cdef Code dispatch_other(
     elif changes_auth(kind) or kind == KIND_TOKENS:
         code = do_auth(executor, kind, body)
     # A tail that ran out of memory is incomplete. exec_request raises for it.
-    if code == CODE_OK and out != NULL and not executor.tail.err:
-        kv_rd_init(&tail, executor.tail.p, executor.tail.n)
-        put_response(&tail, kind, update_header(executor), out)
+    if code == CODE_OK and out != NULL and not executor.outcome_body.err:
+        kv_rd_init(&outcome_body, executor.outcome_body.p, executor.outcome_body.n)
+        put_response(&outcome_body, kind, update_header(executor), out)
     return code
 
 
@@ -725,22 +725,22 @@ cdef inline void reset_request(RequestExecutor *executor) noexcept nogil:
     executor.writer.inherited_bytes = 0
     executor.partial = False
     kv_arena_reset(&executor.arena)
-    kv_buf_trim(&executor.tail, SCRATCH_KEEP)
+    kv_buf_trim(&executor.outcome_body, SCRATCH_KEEP)
     kv_buf_trim(&executor.writer.value, SCRATCH_KEEP)
 
 
 cdef inline void put_outcome(
     const RequestExecutor *executor, int kind, Code code, kv_buf *outcome
 ) noexcept nogil:
-    cdef bint is_too_long = executor.tail.n > OUTCOME_BYTES_MAX
+    cdef bint is_too_long = executor.outcome_body.n > OUTCOME_BYTES_MAX
     cdef bint partial = code == CODE_OK and (executor.partial or is_too_long)
     kv_put_varint(outcome, code)
     kv_put_varint(outcome, (<uint64_t>kind << 1) | partial)
     kv_put_varint(outcome, executor.writer.revision)
     if code == CODE_OK and not partial:
-        kv_put_bytes(outcome, executor.tail.p, executor.tail.n)
+        kv_put_bytes(outcome, executor.outcome_body.p, executor.outcome_body.n)
     elif partial and kind == KIND_TXN:
-        kv_put_bytes(outcome, executor.tail.p, 1)  # only `succeeded`
+        kv_put_bytes(outcome, executor.outcome_body.p, 1)  # only `succeeded`
 
 
 cdef Code exec_request(
@@ -773,7 +773,7 @@ cdef Code exec_request(
         must(grants_request(&executor.grants, writer.txn, user, request.kind, request.body, &code))
     code = code or dispatch(executor, request.kind, request.body, user, out)
     writer_end(writer)
-    check_memory(executor.tail.err)
+    check_memory(executor.outcome_body.err)
     put_outcome(executor, request.kind, code, outcome)
     if code != CODE_OK and out != NULL:
         # A refused request has no response, so drop what it has appended.

@@ -27,11 +27,11 @@ ctypedef struct TxnRun:
     kv_buf deletes  # pointers to the DeleteReqs checked so far
     kv_buf *out  # TxnResponse without its header; NULL if unwanted or dropped
     size_t out_at  # offset of the response in `out`
-    kv_buf *tail  # the part of the outcome after the revision
+    kv_buf *outcome_body  # the part of the outcome after the revision
     bint partial  # the response cannot be rebuilt from the outcome
 
 cdef Code txn_run(
-    TxnRun *run, const TxnReq *request, kv_buf *out, kv_buf *tail
+    TxnRun *run, const TxnReq *request, kv_buf *out, kv_buf *outcome_body
 ) except CODE_RAISED nogil
 
 cdef bint txn_has_put(const TxnReq *request) noexcept nogil

@@ -14,8 +14,8 @@ The *budget* (work_budget.pyx) bounds the work of one request, and exempts its m
 operation. Measuring a Range visits all its keys, even if it has a limit of 1. So the first such
 Range is *deferred*: it is measured only if the other operations alone exceed the bound.
 
-Besides the response, a Txn writes to `tail` its part of the *outcome*: the short form of the
-response that answers a retry (state/requests.pyx). The outcome is `partial` if the response has
+Besides the response, a Txn writes to `outcome_body` its part of the *outcome*: the short form of
+the response that answers a retry (state/requests.pyx). The outcome is `partial` if the response has
 values, which it does not store.
 
 Invariants:
@@ -250,20 +250,20 @@ cdef int run_op(TxnRun *run, const Op *op) except -1 nogil:
     cdef RespHeader header = RespHeader(cluster_id=0, member_id=0, revision=0, raft_term=0)
     cdef int64_t deleted
     if op.kind == OP_PUT:
-        kv_put_varint(run.tail, KIND_PUT)
+        kv_put_varint(run.outcome_body, KIND_PUT)
         write_put(run.writer, op.body.put_req, &header, run.out)
         run.partial |= op.body.put_req.prev_kv
     elif op.kind == OP_RANGE:
-        kv_put_varint(run.tail, KIND_RANGE)
+        kv_put_varint(run.outcome_body, KIND_RANGE)
         read_range(run.writer, op.body.range_req, &header, run.out)
         run.partial = True
     elif op.kind == OP_DELETE_RANGE:
-        kv_put_varint(run.tail, KIND_DELETE_RANGE)
+        kv_put_varint(run.outcome_body, KIND_DELETE_RANGE)
         deleted = write_delete(run.writer, op.body.delete_req, &header, run.out)
-        kv_put_varint(run.tail, deleted)
+        kv_put_varint(run.outcome_body, deleted)
         run.partial |= op.body.delete_req.prev_kv and deleted > 0
     elif op.kind == OP_TXN:
-        kv_put_varint(run.tail, KIND_TXN)
+        kv_put_varint(run.outcome_body, KIND_TXN)
         run_branch(run, op.body.txn_req, &header)
 
 
@@ -279,8 +279,8 @@ cdef int run_branch(TxnRun *run, const TxnReq *request, const RespHeader *header
     if run.out != NULL:
         txn_begin(run.out, header, taken)
     # The outcome (state/requests.pyx) is written even if no response is wanted.
-    kv_put_varint(run.tail, taken)
-    kv_put_varint(run.tail, n)
+    kv_put_varint(run.outcome_body, taken)
+    kv_put_varint(run.outcome_body, n)
     for i in range(n):
         if run.out != NULL:
             open_at = op_open(run.out, ops[i].kind)
@@ -294,7 +294,7 @@ cdef int run_branch(TxnRun *run, const TxnReq *request, const RespHeader *header
 
 
 cdef Code txn_run(
-    TxnRun *run, const TxnReq *request, kv_buf *out, kv_buf *tail
+    TxnRun *run, const TxnReq *request, kv_buf *out, kv_buf *outcome_body
 ) except CODE_RAISED nogil:
     """Executes a transaction and returns CODE_OK, or refuses it without writing.
 
@@ -305,7 +305,7 @@ cdef Code txn_run(
     run.at = 0
     run.out = out
     run.out_at = out.n if out != NULL else 0
-    run.tail = tail
+    run.outcome_body = outcome_body
     run.partial = False
     run.deferred = NULL
     run.puts = PlannedPuts(count=0, stored=0, read_all=0, read_one=0)

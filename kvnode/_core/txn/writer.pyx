@@ -29,7 +29,7 @@ from kvnode._core.codec.kv_messages cimport (
 )
 from kvnode._core.codec.stamp_messages cimport author_kind, author_name
 from kvnode._core.mvcc.counts cimport (
-    KeyTally,
+    KeyCounts,
     counter_add,
     counter_flush,
     counter_free,
@@ -226,7 +226,7 @@ cdef bint write_key(
 ) except -1 nogil:
     """Calls write_version, then updates the counts, the lease's keys and the state hash."""
     cdef uint32_t crc
-    cdef KeyTally change
+    cdef KeyCounts change
     if writer.sub == 0:
         # The first record of a request starts a revision, and makes its stamp. A delete of a
         # missing key must not do that (invariant 5).

@@ -14,9 +14,10 @@ Invariants
  3. The first failed system call stops the thread. The error is kept, nothing more is written, the
     fsync is never retried, and no further ticket finishes. Linux may drop the pages of a failed
     fsync, so a second one could succeed without them.
- 4. The `tail` of the last buffer of an fsync (the mark) and its copy are written after that fsync,
-    and before the ticket finishes. They get no fsync of their own. Before later buffers overwrite
-    both, the copy moves beyond those buffers. So finished tickets have their proof at any moment.
+ 4. The `mark_bytes` of the last buffer of an fsync (the mark) and its copy are written after that
+    fsync, and before the ticket finishes. They get no fsync of their own. Before later buffers
+    overwrite both, the copy moves beyond those buffers. So finished tickets have their proof at any
+    moment.
  5. An idle thread sleeps on a condition variable, without a timeout or spinning.
  6. An fsync covers at most PART_BYTES. So a slow disk shows progress during a large write.
 
@@ -75,7 +76,7 @@ cdef struct LogOperation:
     int fd  # the file to write, or the directory to fsync after a rename
     const uint8_t *p  # NULL for a rename
     size_t n
-    size_t tail  # the bytes of the mark, which follows the n bytes
+    size_t mark_bytes  # the bytes of the mark, which follows the n bytes
     int64_t offset
     const char *src
     const char *dst
@@ -202,10 +203,10 @@ cdef int move_mark_copy(
     cdef uint64_t target = mark_copy_offset(last.offset + last.n)
     # Nothing moves if no marks are written, if the file has no earlier fsync, or if these buffers
     # and their mark end before the present copy.
-    if first.tail == 0 or first.offset == 0 or target == mark_copy_offset(first.offset):
+    if first.mark_bytes == 0 or first.offset == 0 or target == mark_copy_offset(first.offset):
         return 0
     # The previous mark is still in the file, where the first buffer is about to be written.
-    cdef ssize_t got = pread(first.fd, mark, first.tail, first.offset)
+    cdef ssize_t got = pread(first.fd, mark, first.mark_bytes, first.offset)
     if got < 0:
         return fail(state, "pread of the durable mark")
     cdef iovec iov = iovec(&mark[0], got)
@@ -216,10 +217,10 @@ cdef int write_mark(LogWriterState *state, LogOperation *last) noexcept nogil:
     """Write the mark and its copy with one system call (invariant 4). Return 0 or -1."""
     cdef iovec iov[3]
     cdef uint64_t end = last.offset + last.n
-    if last.tail == 0:
+    if last.mark_bytes == 0:
         return 0
-    iov[0] = iovec(<void *>(last.p + last.n), last.tail)
-    iov[1] = iovec(&ZEROS[0], mark_copy_offset(end) - end - last.tail)
+    iov[0] = iovec(<void *>(last.p + last.n), last.mark_bytes)
+    iov[1] = iovec(&ZEROS[0], mark_copy_offset(end) - end - last.mark_bytes)
     iov[2] = iov[0]
     return write_unsynced(state, last.fd, iov, 3, end)
 
@@ -344,8 +345,8 @@ cdef class LogWriter:
         self.ticket = op.ticket
         return op.ticket
 
-    def submit(self, int handle, uint64_t offset, data, size_t tail=0, bint here=False):
-        """Queue `data`, except its last `tail` bytes, to be written at `offset`. Return the ticket.
+    def submit(self, int handle, uint64_t offset, data, size_t mark_bytes=0, bint here=False):
+        """Queue `data`, except its last `mark_bytes`, for writing at `offset`. Return the ticket.
 
         `data` is not copied. It is held until completed() has reached the ticket.
         Blocking: with `here` and nothing in flight, the calling thread writes and fsyncs without
@@ -354,14 +355,15 @@ cdef class LogWriter:
         """
         owner = memoryview(data)
         cdef Py_buffer *view = PyMemoryView_GET_BUFFER(owner)
-        assert PyBuffer_IsContiguous(view, b"C") and <size_t>view.len > tail, "nothing to write"
-        assert tail <= HEADER_BYTES, "the tail is longer than a mark"
+        assert PyBuffer_IsContiguous(view, b"C")
+        assert <size_t>view.len > mark_bytes, "nothing to write"
+        assert mark_bytes <= HEADER_BYTES, "the tail is longer than a mark"
         cdef LogOperation op = LogOperation(
             ticket=0,
             fd=handle,
             p=<uint8_t *>view.buf,
-            n=view.len - tail,
-            tail=tail,
+            n=view.len - mark_bytes,
+            mark_bytes=mark_bytes,
             offset=<int64_t>offset,
             src=NULL,
             dst=NULL,
@@ -373,7 +375,7 @@ cdef class LogWriter:
         cdef bytes old = os.fsencode(src)
         cdef bytes new = os.fsencode(dst)
         cdef LogOperation op = LogOperation(
-            ticket=0, fd=folder, p=NULL, n=0, tail=0, offset=0, src=old, dst=new
+            ticket=0, fd=folder, p=NULL, n=0, mark_bytes=0, offset=0, src=old, dst=new
         )
         return self._submit(&op, (old, new), here=False)
 

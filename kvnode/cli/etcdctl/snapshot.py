@@ -296,10 +296,10 @@ def restore_member(
 def announce_member(args: Args, done: str, data_dir: str, identity: Identity) -> str:
     """Records the new cluster if that is wanted. Returns how to start the member."""
     if args.founding_configmap:
-        from kvnode.server.bootstrap.bootstrap_record import claim_cluster
+        from kvnode.server.bootstrap.bootstrap_record import acquire_cluster
 
         try:
-            claim_cluster(args.founding_configmap, identity.cluster, force=True)
+            acquire_cluster(args.founding_configmap, identity.cluster, force=True)
         except KvnodeError as error:
             raise Fault(
                 f"{data_dir} is complete, but {error}",

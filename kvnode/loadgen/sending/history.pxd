@@ -12,7 +12,7 @@ cdef struct CheckCounts:
     int64_t writes, reads, leases, compactions, events, notifications, resumptions, skipped
 
 # An open request.
-cdef struct Ticket:
+cdef struct Invocation:
     int64_t revision  # the highest that was seen before it was sent
     int group  # 0 or 1; see `History.close`
 
@@ -73,14 +73,14 @@ cdef class History:
     cdef int64_t position  # of the last claim that has left `claims`
     cdef list claims  # sorted by position
     cdef int64_t size_bytes, window_bytes
-    cdef Ticket next_ticket  # the newer group, and the revision at which it began
+    cdef Invocation next_invocation  # the newer group, and the revision at which it began
     cdef int64_t[2] open_requests  # by group
     cdef uint64_t[::1] digests  # of recent claims from watches; see `add_digest`
     cdef Tally tally
     cdef CheckCounts checked
 
-    cdef Ticket open(self) noexcept
-    cdef void close(self, Ticket ticket) noexcept
+    cdef Invocation open(self) noexcept
+    cdef void close(self, Invocation invocation) noexcept
     cdef void observe_revision(self, int64_t revision) noexcept
     cdef bint add_digest(self, uint64_t digest) noexcept
     cdef int add(self, Claim claim, Model model, int64_t at, int number) except -1

@@ -171,27 +171,27 @@ cdef class History:
 
     def finish(self):
         """Checks the remaining claims, when no request is open. Returns the CheckCounts."""
-        self.settled = self.next_ticket.revision = self.revision
+        self.settled = self.next_invocation.revision = self.revision
         self.advance(self.size_bytes)
         self.position = 2 * self.revision + 1
         return self.checked
 
-    cdef Ticket open(self) noexcept:
+    cdef Invocation open(self) noexcept:
         """Starts a request. Its ticket has the highest revision that was seen before it."""
-        self.open_requests[self.next_ticket.group] += 1
-        return Ticket(self.revision, self.next_ticket.group)
+        self.open_requests[self.next_invocation.group] += 1
+        return Invocation(self.revision, self.next_invocation.group)
 
-    cdef void close(self, Ticket ticket) noexcept:
+    cdef void close(self, Invocation invocation) noexcept:
         """Ends a request, after its claim was added.
 
         Requests join the newer of two groups. When the older one is empty, the revision at which
         the newer one began is settled, and the next group begins.
         """
-        cdef int older = 1 - self.next_ticket.group
-        self.open_requests[ticket.group] -= 1
+        cdef int older = 1 - self.next_invocation.group
+        self.open_requests[invocation.group] -= 1
         if not self.open_requests[older]:
-            self.settled = self.next_ticket.revision
-            self.next_ticket = Ticket(self.revision, older)
+            self.settled = self.next_invocation.revision
+            self.next_invocation = Invocation(self.revision, older)
 
     cdef void observe_revision(self, int64_t revision) noexcept:
         self.revision = max(self.revision, min(revision, REVISION_MAX))

@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode.loadgen.sending.history cimport Ticket
+from kvnode.loadgen.sending.history cimport Invocation
 from kvnode.loadgen.sending.key_set cimport KeySet
 
 # What one request of an operation does. Each of KINDS begins with the step at the same position.
@@ -61,8 +61,8 @@ cdef class LoadRequest:
     cdef int64_t compared_revision  # of a swap's or a delete's key; 0 if the key is absent
     cdef int64_t list_revision  # 0 until the first page has arrived
     cdef int64_t compact_revision
-    cdef Ticket ticket
-    cdef bint has_ticket
+    cdef Invocation invocation
+    cdef bint has_invocation
     cdef int64_t unlisted  # keys that the later pages of a list must have
     cdef ProbeState probe
     cdef int64_t lease

@@ -281,8 +281,8 @@ cdef class LoadRequest:
         # Each request needs a ticket of its own, so this closes that of the previous one.
         self.end()
         if self.keys.verify and self.kind in (KIND_PUT, KIND_TXN, KIND_RANGE):
-            self.ticket = self.keys.history.open()
-            self.has_ticket = True
+            self.invocation = self.keys.history.open()
+            self.has_invocation = True
         self.stored_bytes = 0
         if self.is_write():
             self.stored_bytes = body.n + self.key_count * overhead_bytes(self.keys)
@@ -370,9 +370,9 @@ cdef class LoadRequest:
 
     cdef void end(self) noexcept:
         """Ends the last encoded request, also if it was never sent."""
-        if self.has_ticket:
-            self.keys.history.close(self.ticket)
-            self.has_ticket = False
+        if self.has_invocation:
+            self.keys.history.close(self.invocation)
+            self.has_invocation = False
 
     cdef void on_unknown_outcome(self) noexcept:
         cdef int64_t index
@@ -485,7 +485,7 @@ cdef class LoadRequest:
         if self.step == DELETE and int_at(result, FIELD_DELETE_RANGE_RESPONSE_DELETED) != changes:
             return "a delete reports the wrong number of keys"
         # A write that changes something creates a revision (invariant 1 of history.pyx).
-        if revision < self.ticket.revision + changes:
+        if revision < self.invocation.revision + changes:
             return "a write is not newer than an earlier response"
         if changes:
             self.claim_write(revision)
@@ -535,7 +535,7 @@ cdef class LoadRequest:
         if problem := self.check_count(response, returned):
             return problem
         # A serializable read may be stale, so any revision that a store can have is allowed.
-        if revision < (NO_REVISION if self.template.serializable else self.ticket.revision):
+        if revision < (NO_REVISION if self.template.serializable else self.invocation.revision):
             return OLD_READ
         self.keys.history.observe_revision(revision)
         if self.step == LIST:

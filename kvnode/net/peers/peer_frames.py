@@ -25,7 +25,7 @@ Payloads:
     HASH_MISMATCH    HashMismatch, from the leader
     DISK_FULL        DiskFull. It is repeated for as long as the sender's disk is full.
     STARTED          Started, until the receiver has recorded it
-                     (server/consensus/safeguards/stale_copy_guard)
+                     (server/consensus/safeguards/stale_copy_detector)
     START_ACCEPTED   StartAccepted
     OLD_VERSION      text. The receiver can't read the format in force.
     RECORD_FORMAT    RecordFormat, from the leader (server/consensus/upgrade)

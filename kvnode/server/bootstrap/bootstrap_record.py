@@ -33,7 +33,7 @@ SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 TIMEOUT_SECONDS = 3.0
 
 
-def claim(configmap: str, key: str, value: str, force: bool = False) -> str | None:
+def acquire(configmap: str, key: str, value: str, force: bool = False) -> str | None:
     """Sets a key, unless it has another value. With `force`, replaces that value.
 
     Returns the ConfigMap's UID, or None if the key has another value. Errors: UnavailableError,
@@ -59,19 +59,19 @@ def claim(configmap: str, key: str, value: str, force: bool = False) -> str | No
     raise UnavailableError(f"the ConfigMap {configmap} can't be written ({why})")
 
 
-def claim_cluster(configmap: str, cluster: int, force: bool = False) -> bool:
-    """Like `claim`, for the cluster's ID. Returns whether the record now names this cluster."""
-    return claim(configmap, "cluster", f"{cluster:x}", force) is not None
+def acquire_cluster(configmap: str, cluster: int, force: bool = False) -> bool:
+    """Like `acquire`, for the cluster's ID. Returns whether the record now names this cluster."""
+    return acquire(configmap, "cluster", f"{cluster:x}", force) is not None
 
 
-def claim_member(configmap: str, member: int) -> bool:
-    """Like `claim`. Returns False if `remove_member` was called for this member."""
-    return claim(configmap, f"member.{member:x}", f"{member:x}") is not None
+def acquire_member(configmap: str, member: int) -> bool:
+    """Like `acquire`. Returns False if `remove_member` was called for this member."""
+    return acquire(configmap, f"member.{member:x}", f"{member:x}") is not None
 
 
 def remove_member(configmap: str, member: int) -> None:
-    """Keeps a member from starting again. The errors are those of `claim`."""
-    claim(configmap, f"member.{member:x}", f"removed-{member:x}", force=True)
+    """Keeps a member from starting again. The errors are those of `acquire`."""
+    acquire(configmap, f"member.{member:x}", f"removed-{member:x}", force=True)
 
 
 def _patch(resource: str, body: object) -> tuple[int, dict[str, Any]]:

@@ -101,7 +101,7 @@ def lock(fd: int, if_busy: str, seconds: float = 0) -> int:
         time.sleep(0.01)
 
 
-def claim_folder(path: str, flag: str) -> None:
+def prepare_folder(path: str, flag: str) -> None:
     """Creates the folder that `flag` names, or closes an existing one to other users.
 
     A folder of another user, such as the top of a volume, is used as it is.
@@ -213,7 +213,7 @@ def open_data_dir(path: str) -> int:
         # These come before any file changes, so that the other build can still start.
         refuse_newer_format(layout)
         refuse_other_format(layout.state)
-        claim_folder(path, "data-dir")
+        prepare_folder(path, "data-dir")
         fd = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     except OSError as error:
         raise ConfigError(f"can't use {path} as --data-dir: {error.strerror}") from None
@@ -309,14 +309,14 @@ def create_wal_directory(layout: NodeLayout, wal_dir: str, owner: tuple[int, int
             f"--wal-dir, or {REPLACE_MEMBER}"
         )
     if wanted == current:
-        claim_folder(current, "wal-dir")
+        prepare_folder(current, "wal-dir")
         return
     if owner is not None and (not Log.exists(disk, wanted) or log_owner(disk, wanted) != owner):
         raise ConfigError(
             f"{wanted} does not have the WAL of {layout.data}: specify the WAL's directory with "
             "--wal-dir"
         )
-    claim_folder(wanted, "wal-dir")
+    prepare_folder(wanted, "wal-dir")
     fsync_parents(wanted)
     link_log(layout.wal, wanted)
 

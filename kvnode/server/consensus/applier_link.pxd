@@ -10,7 +10,7 @@ cdef class ApplierLink:
     cdef public object peer, pid, floor
     cdef public bint quarantined
     cdef bint _paused
-    cdef public Py_ssize_t backlog_max
+    cdef public Py_ssize_t queued_bytes_max
     cdef public uint64_t sent_index, sent_commit
     cdef public list deferred
     cdef uint64_t _sent_term

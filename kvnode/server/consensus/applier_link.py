@@ -11,7 +11,7 @@ A *Ready* is one batch of Raft's output.
 Small entries are *deferred*: they wait for the next commit, so that one frame carries both. A large
 entry is sent at once, together with the deferred ones.
 
-Entries are sent while less than `backlog_max` bytes are queued on the link, and less than
+Entries are sent while less than `queued_bytes_max` bytes are queued on the link, and less than
 `unapplied_max` wait in the applier, as they do while its memtables are full. Otherwise they are
 read from the log later, whether they are durable or not.
 
@@ -60,7 +60,7 @@ class ApplierLink:
         self._unapplied: deque[tuple[int, int]] = deque()  # frames of entries: last index, bytes
         self._unapplied_bytes = 0
         self._unapplied_max = unapplied_max
-        self.backlog_max = unapplied_max // 2
+        self.queued_bytes_max = unapplied_max // 2
 
     def on_connected(self, peer: Peer, hello: ProcessHello) -> None:
         """Register a new applier. In a quarantine it takes no entries, and awaits a snapshot."""
@@ -105,7 +105,10 @@ class ApplierLink:
 
     def _has_space(self) -> bool:
         assert self.peer is not None
-        return self.peer.backlog < self.backlog_max and self._unapplied_bytes < self._unapplied_max
+        return (
+            self.peer.queued_bytes < self.queued_bytes_max
+            and self._unapplied_bytes < self._unapplied_max
+        )
 
     def rewind(self, first: int) -> None:
         """Forget the entries from index `first` on, because the log has replaced them."""

@@ -22,7 +22,7 @@ cdef class Consensus:
     cdef public double widen_at
     cdef public object member, loop, server, wal, counters, gateways, leader, quota
     cdef public object applier, leadership_transfer, disk, stall_monitor, retention, leases
-    cdef public object stale_copy_guard, election_log, health
+    cdef public object stale_copy_detector, election_log, health
     cdef public object incoming_snapshots, outgoing_snapshots
     cdef public object upgrade, membership, member_requests, integrity, load_queries
     cdef public object ticks, ticks_per_heartbeat

@@ -74,7 +74,7 @@ class MemberLinks:
         self.last_seen = {member: self.last_seen.get(member, 0.0) for member in urls}
 
     def admit(self, member: int) -> None:
-        """Let Raft talk to a member that has recorded this start (safeguards/stale_copy_guard)."""
+        """Let Raft talk to a member that has recorded this start (`stale_copy_detector`)."""
         self.admitted.add(member)
 
     def ping(self) -> None:

@@ -29,9 +29,9 @@ from kvnode.base.errors import DecodeError
 
 MAGIC = b"KVNSNAP1"
 VERSION = 4
-_TAIL = struct.Struct("<8sIIQQQQQI")
+_FOOTER = struct.Struct("<8sIIQQQQQI")
 _CRC_BYTES = 4
-TAIL_BYTES = _TAIL.size + _CRC_BYTES
+FOOTER_BYTES = _FOOTER.size + _CRC_BYTES
 
 
 class SnapshotID(NamedTuple):
@@ -43,7 +43,7 @@ class SnapshotID(NamedTuple):
     size: int
 
 
-class SnapshotTail(NamedTuple):
+class SnapshotFooter(NamedTuple):
     """The fields of the tail."""
 
     database_crc: int
@@ -55,20 +55,20 @@ class SnapshotTail(NamedTuple):
 
     def encode(self) -> bytes:
         """Returns the tail's bytes."""
-        body = _TAIL.pack(MAGIC, VERSION, *self, 0)
+        body = _FOOTER.pack(MAGIC, VERSION, *self, 0)
         return body + crc32c(body).to_bytes(_CRC_BYTES, "little")
 
 
-def decode_tail(data: bytes) -> SnapshotTail:
+def decode_footer(data: bytes) -> SnapshotFooter:
     """Decodes a tail. Errors: DecodeError if it is corrupt or not a tail."""
-    if len(data) != TAIL_BYTES or data[: len(MAGIC)] != MAGIC:
+    if len(data) != FOOTER_BYTES or data[: len(MAGIC)] != MAGIC:
         raise DecodeError("not the tail of a snapshot file")
     if crc32c(data[:-_CRC_BYTES]) != int.from_bytes(data[-_CRC_BYTES:], "little"):
         raise DecodeError("the tail of a snapshot file is corrupt (CRC)")
-    _, version, *fields, zero = _TAIL.unpack_from(data)
+    _, version, *fields, zero = _FOOTER.unpack_from(data)
     if version != VERSION or zero:
         raise DecodeError(
             f"the snapshot has storage format {version}, but this kvnode reads only format "
             f"{VERSION}: run the same version of kvnode on all members"
         )
-    return SnapshotTail(*fields)
+    return SnapshotFooter(*fields)

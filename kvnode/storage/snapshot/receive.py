@@ -56,7 +56,12 @@ from kvnode.storage.layout import (
     remove_folder,
 )
 from kvnode.storage.lmdb_series import SNAPSHOT_REMEDY, refuse_other_series
-from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, SnapshotTail, decode_tail
+from kvnode.storage.snapshot.file_format import (
+    FOOTER_BYTES,
+    SnapshotFooter,
+    SnapshotID,
+    decode_footer,
+)
 from kvnode.storage.store import MAP_ONLY_THE_FILE
 from kvnode.storage.verification import previous_bytes
 
@@ -197,9 +202,9 @@ class IncomingFolder:
         assert self.received == self.name.size
         self.start_sync().result()
         hit("snapshot-received")
-        tail = self._check()
+        footer = self._check()
         self._refuse_other_series()  # another build may have received the first chunk
-        os.ftruncate(self._fd, tail.database_bytes)
+        os.ftruncate(self._fd, footer.database_bytes)
         os.fsync(self._fd)
         hit("snapshot-checked")
         with closing(LmdbStore(self.path, MAP_ONLY_THE_FILE, create=False)) as store:
@@ -217,25 +222,25 @@ class IncomingFolder:
     def _refuse_other_series(self) -> None:
         refuse_other_series(self.path / DATA, "the leader's database", SNAPSHOT_REMEDY)
 
-    def _check(self) -> SnapshotTail:
+    def _check(self) -> SnapshotFooter:
         """Reads the file back and compares it with its tail."""
-        tail = decode_tail(os.pread(self._fd, TAIL_BYTES, self.received - TAIL_BYTES))
+        footer = decode_footer(os.pread(self._fd, FOOTER_BYTES, self.received - FOOTER_BYTES))
         name = self.name
-        actual = (tail.index, tail.term, tail.cluster, tail.file, tail.database_bytes)
-        expected = (name.index, name.term, self.cluster, name.file, self.received - TAIL_BYTES)
+        actual = (footer.index, footer.term, footer.cluster, footer.file, footer.database_bytes)
+        expected = (name.index, name.term, self.cluster, name.file, self.received - FOOTER_BYTES)
         if actual != expected:
             raise CorruptionError(f"snapshot of {actual}, not {expected}", str(self.path))
         crc = 0
         at = 0
-        while at < tail.database_bytes:
-            data = os.pread(self._fd, min(READ_BYTES, tail.database_bytes - at), at)
+        while at < footer.database_bytes:
+            data = os.pread(self._fd, min(READ_BYTES, footer.database_bytes - at), at)
             if not data:
                 raise CorruptionError("the snapshot file is truncated", str(self.path), at)
             crc = crc32c(data, crc)
             at += len(data)
-        if crc != tail.database_crc:
+        if crc != footer.database_crc:
             raise CorruptionError("the snapshot is corrupt (CRC)", str(self.path))
-        return tail
+        return footer
 
     def close(self) -> None:
         """Waits for a running fsync and closes the file."""

@@ -32,7 +32,7 @@ from kvnode.storage.disk.disk_space import require_space
 from kvnode.storage.disk.files import write_at
 from kvnode.storage.disk.worker import Worker
 from kvnode.storage.layout import DATA
-from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, SnapshotTail
+from kvnode.storage.snapshot.file_format import FOOTER_BYTES, SnapshotFooter, SnapshotID
 from kvnode.storage.store import MAP_ONLY_THE_FILE, WritableDatabase
 
 FOLDER = "outgoing"
@@ -110,9 +110,9 @@ class SnapshotCopy(Worker[SnapshotID]):
         with closing(store), store.begin_read() as txn:
             index, term = applied_position(txn)
         size = os.fstat(self._copy.file.fileno()).st_size
-        tail = SnapshotTail(crc, index, term, self.cluster, self.file, size)
-        write_at(self._copy.file.fileno(), size, memoryview(tail.encode()))
-        return SnapshotID(index, term, self.file, size + TAIL_BYTES)
+        footer = SnapshotFooter(crc, index, term, self.cluster, self.file, size)
+        write_at(self._copy.file.fileno(), size, memoryview(footer.encode()))
+        return SnapshotID(index, term, self.file, size + FOOTER_BYTES)
 
 
 class OutgoingFile:

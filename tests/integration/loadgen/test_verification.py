@@ -13,7 +13,7 @@ import pytest
 from kvnode import Client
 from kvnode.base.errors import CallerError, RequestError
 from kvnode.loadgen.prefix_sandbox import PrefixSandbox
-from kvnode.loadgen.quota import CLAIM_TAG
+from kvnode.loadgen.quota import RESERVATION_TAG
 from kvnode.loadgen.sending.requests import KINDS, LEASE_SECONDS
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, build_workload, read_workload
@@ -171,8 +171,8 @@ def resume_too_late(response: Any) -> None:
 
 def ignore_revocation(request: Any) -> Any:
     """Spares the run's claims on the quota. They would leave no room for the next tests."""
-    is_claim = request.ID >> 32 == CLAIM_TAG
-    return None if is_claim else rpc_pb2.LeaseRevokeResponse()
+    is_reservation = request.ID >> 32 == RESERVATION_TAG
+    return None if is_reservation else rpc_pb2.LeaseRevokeResponse()
 
 
 class Lie(NamedTuple):

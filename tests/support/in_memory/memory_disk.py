@@ -64,8 +64,10 @@ class MemWriter:
         self.tickets = self.done = 0
         self.error: tuple[int, str] | None = None
 
-    def submit(self, handle: int, offset: int, data: Any, tail: int = 0, here: bool = False) -> int:
-        return self._push(("write", handle, offset, memoryview(data), tail))
+    def submit(
+        self, handle: int, offset: int, data: Any, mark_bytes: int = 0, here: bool = False
+    ) -> int:
+        return self._push(("write", handle, offset, memoryview(data), mark_bytes))
 
     def rename(self, src: str, dst: str, folder: int) -> int:
         return self._push(("rename", src, dst, folder))
@@ -93,13 +95,13 @@ class MemWriter:
                     if other[0] != "write" or other[1] != op[1]:
                         break
                     run.append(other)
-                _, handle, offset, data, tail, _ = run[-1]
-                start, end = op[2], offset + len(data) - tail
-                mark, copy_at = bytes(data[len(data) - tail :]), mark_copy_offset(end)
+                _, handle, offset, data, mark_bytes, _ = run[-1]
+                start, end = op[2], offset + len(data) - mark_bytes
+                mark, copy_at = bytes(data[len(data) - mark_bytes :]), mark_copy_offset(end)
                 if mark and start and copy_at != mark_copy_offset(start):
-                    self.disk.pwrite(handle, copy_at, self.disk.read(handle, start, tail))
-                for _, handle, offset, data, tail, _ in run:
-                    self.disk.pwrite(handle, offset, data[: len(data) - tail])
+                    self.disk.pwrite(handle, copy_at, self.disk.read(handle, start, mark_bytes))
+                for _, handle, offset, data, mark_bytes, _ in run:
+                    self.disk.pwrite(handle, offset, data[: len(data) - mark_bytes])
                 if not sync:
                     return
                 self.disk.fdatasync(op[1])

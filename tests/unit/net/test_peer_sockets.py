@@ -455,7 +455,7 @@ def test_a_member_that_lags_finds_one_that_has_moved(
 def test_a_member_stays_reached_while_one_of_its_urls_works(
     pair: Pair,
 ) -> None:
-    """Raft talks only to members that are reached (consensus/safeguards/stale_copy_guard)."""
+    """Raft talks only to members that are reached (consensus/safeguards/stale_copy_detector)."""
     first, _, urls = pair
     with socket.create_server(("127.0.0.1", 0)) as broken:
         broken.settimeout(SECONDS_MAX)

@@ -31,7 +31,7 @@ SENDER = """
 dealer, peer = Dealer.connect('s')
 for _ in range(20):
     dealer.send(peer, 1, b'%d' % os.getpid())
-while peer.backlog:
+while peer.queued_bytes:
     time.sleep(0.001)
 """
 
@@ -111,7 +111,7 @@ def test_frames_arrive_intact_and_in_order(router: Router, path: str, stack: Exi
     assert wait(dealer, lambda got: len(got) >= len(sent)) == [(to_router, *f) for f in sent]
 
 
-def test_backlog_counts_what_the_peer_has_not_taken(
+def test_queued_bytes_counts_what_the_peer_has_not_taken(
     router: Router, path: str, stack: ExitStack
 ) -> None:
     dealer, to_router = connect(path, stack)
@@ -120,10 +120,10 @@ def test_backlog_counts_what_the_peer_has_not_taken(
     count, payload = 3 * RECEIVE_FRAMES_MAX, bytes(MIB // 4)  # The kernel takes 32 at most.
     for _ in range(count):
         router.send(to_dealer, 2, payload)
-    wait_until(lambda: to_dealer.backlog <= 2 * RECEIVE_FRAMES_MAX * (1 + len(payload)))
-    assert to_dealer.backlog > RECEIVE_FRAMES_MAX * len(payload)
+    wait_until(lambda: to_dealer.queued_bytes <= 2 * RECEIVE_FRAMES_MAX * (1 + len(payload)))
+    assert to_dealer.queued_bytes > RECEIVE_FRAMES_MAX * len(payload)
     assert len(wait(dealer, lambda got: len(got) >= count)) == count
-    wait_until(lambda: to_dealer.backlog == 0)
+    wait_until(lambda: to_dealer.queued_bytes == 0)
 
 
 def test_a_dealers_death_is_reported_once(router: Router, spawn: Spawn) -> None:

@@ -21,7 +21,7 @@ from kvnode.net.frames import MemberChanged
 from kvnode.net.members import Member, StoreID
 from kvnode.server.bootstrap import auto_join, bootstrap_record, corrupt_wal
 from kvnode.server.bootstrap.auto_join import NotYetError
-from kvnode.server.bootstrap.bootstrap_record import claim as real_claim
+from kvnode.server.bootstrap.bootstrap_record import acquire as real_acquire
 from kvnode.server.bootstrap.identity import Identity, PeerClusterView, PeerRoute, join_cluster
 from kvnode.server.offline.restore import create_member
 from kvnode.server.process import NodeLayout
@@ -40,7 +40,7 @@ class Record:
     def delete(self) -> None:
         self.uid, self.data = str(uuid.uuid4()), {}
 
-    def claim(self, configmap: str, key: str, value: str, force: bool = False) -> str | None:
+    def acquire(self, configmap: str, key: str, value: str, force: bool = False) -> str | None:
         if force:
             self.data[key] = value
         return self.uid if self.data.setdefault(key, value) == value else None
@@ -49,7 +49,7 @@ class Record:
 @pytest.fixture(autouse=True)
 def record(monkeypatch: pytest.MonkeyPatch) -> Record:
     made = Record()
-    monkeypatch.setattr(bootstrap_record, "claim", made.claim)
+    monkeypatch.setattr(bootstrap_record, "acquire", made.acquire)
     monkeypatch.setattr(auto_join.signal, "signal", lambda *_: None)
     monkeypatch.setattr(auto_join, "fetch_views", lambda *_: [])
     return made
@@ -152,20 +152,20 @@ def test_after_a_restore_the_old_members_do_not_serve(
 ) -> None:
     member = node(tmp_path / "1", 1)
     old = auto_join.open_member(*member)
-    bootstrap_record.claim_cluster("record", 7, force=True)
+    bootstrap_record.acquire_cluster("record", 7, force=True)
     with pytest.raises(
         NotYetError, match="was bootstrapped before"
     ):  # An empty member does not undo the restore either.
         found(tmp_path / "2", 2, view_of(old)._replace(cluster=8))
-    for claim in (record.claim, unreachable):
-        monkeypatch.setattr(bootstrap_record, "claim", claim)
+    for acquire in (record.acquire, unreachable):
+        monkeypatch.setattr(bootstrap_record, "acquire", acquire)
         with pytest.raises(NotYetError, match="names another cluster"):
             auto_join.check_may_serve(*member, old)
     assert record.data["cluster"] == "7"
 
     record.data["cluster"] = f"{old.cluster:x}"  # The operator chooses the old data.
-    for claim in (record.claim, unreachable):
-        monkeypatch.setattr(bootstrap_record, "claim", claim)
+    for acquire in (record.acquire, unreachable):
+        monkeypatch.setattr(bootstrap_record, "acquire", acquire)
         auto_join.check_may_serve(*member, old)
 
 
@@ -193,7 +193,7 @@ def test_only_an_empty_directory_needs_the_record(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = auto_join.open_member(*node(tmp_path / "0", 0))
-    monkeypatch.setattr(bootstrap_record, "claim", unreachable)
+    monkeypatch.setattr(bootstrap_record, "acquire", unreachable)
     assert auto_join.open_member(*node(tmp_path / "0", 0)).member == first.member
     with pytest.raises(UnavailableError):
         found(tmp_path / "1", 1)
@@ -309,15 +309,15 @@ def test_without_a_quorum_a_member_waits_and_keeps_its_files(
 
 @pytest.mark.full
 def test_an_error_of_the_api_server_neither_grants_nor_refuses_a_claim() -> None:
-    def claim(status: int, **response: object) -> str | None:
+    def acquire(status: int, **response: object) -> str | None:
         with mock.patch.object(bootstrap_record, "_patch", return_value=(status, response)):
-            return real_claim("record", "key", "value")
+            return real_acquire("record", "key", "value")
 
-    assert claim(201, metadata={"uid": "7"}) == "7"
-    assert claim(409, details={"causes": [{"reason": "FieldManagerConflict"}]}) is None
+    assert acquire(201, metadata={"uid": "7"}) == "7"
+    assert acquire(409, details={"causes": [{"reason": "FieldManagerConflict"}]}) is None
     for status in 403, 409:
         with pytest.raises(UnavailableError, match="try again"):
-            claim(status, message="try again")
+            acquire(status, message="try again")
 
 
 @pytest.mark.full

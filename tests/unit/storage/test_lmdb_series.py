@@ -11,7 +11,7 @@ import pytest
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.errors import ConfigError, CorruptionError
 from kvnode.storage.layout import DATA, has_snapshot, refuse_other_format
-from kvnode.storage.snapshot.file_format import SnapshotID, SnapshotTail
+from kvnode.storage.snapshot.file_format import SnapshotFooter, SnapshotID
 from kvnode.storage.snapshot.receive import IncomingFolder
 from kvnode.storage.store import open_database, open_for_write
 from tests.support.faults.flipped_bits import flip
@@ -89,7 +89,7 @@ def test_the_advice_for_a_snapshot_is_to_replace_the_member(tmp_path: Path) -> N
 
 def test_a_snapshot_is_refused_even_if_its_first_chunk_has_passed(tmp_path: Path) -> None:
     database = empty_database(OTHER)
-    file = database + SnapshotTail(crc32c(database), 60, 1, 77, 5, len(database)).encode()
+    file = database + SnapshotFooter(crc32c(database), 60, 1, 77, 5, len(database)).encode()
     with closing(IncomingFolder(tmp_path, 77, SnapshotID(60, 1, 5, len(file)))) as folder:
         folder.open()
         folder.write(0, file[:10])

@@ -31,7 +31,7 @@ from kvnode.storage.layout import (
 )
 from kvnode.storage.snapshot import file_format
 from kvnode.storage.snapshot import receive as env_incoming
-from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, decode_tail
+from kvnode.storage.snapshot.file_format import FOOTER_BYTES, SnapshotID, decode_footer
 from kvnode.storage.snapshot.folder import SnapshotFolder
 from kvnode.storage.snapshot.receive import (
     ChunkWritten,
@@ -71,8 +71,8 @@ def create_lagging_member(root: Path) -> None:
 def test_a_copy_has_a_tail_and_does_not_pin(snapshot: tuple[OutgoingFile, Content]) -> None:
     file, _ = snapshot
     raw = file.path.read_bytes()
-    tail = decode_tail(raw[-TAIL_BYTES:])
-    assert tail[1:] == (60, 1, CLUSTER, 5, len(raw) - TAIL_BYTES)
+    footer = decode_footer(raw[-FOOTER_BYTES:])
+    assert footer[1:] == (60, 1, CLUSTER, 5, len(raw) - FOOTER_BYTES)
     assert file.read(0, 100) == raw[:100]
     with pytest.raises(DiskError, match="truncated"):
         file.read(len(raw) - 10, 20)
@@ -197,7 +197,7 @@ def test_killed_at(
         folder = IncomingFolder(root, CLUSTER, file.name)
         folder.open()
         if point == "snapshot-checked":
-            assert folder.received == file.name.size - TAIL_BYTES
+            assert folder.received == file.name.size - FOOTER_BYTES
         if not whole:
             receive(folder, file)
             folder.finish()
@@ -259,7 +259,7 @@ def test_different_file_restarts_the_transfer(
     assert remove_obsolete(tmp_path, 61) == 0 and not folders(tmp_path)
 
 
-@pytest.mark.parametrize("at", [0, 5000, -200, -TAIL_BYTES + 20, -1])
+@pytest.mark.parametrize("at", [0, 5000, -200, -FOOTER_BYTES + 20, -1])
 def test_flipped_bit_is_detected_anywhere(
     at: int, tmp_path: Path, snapshot: tuple[OutgoingFile, Content]
 ) -> None:
@@ -296,10 +296,10 @@ def test_a_snapshot_in_the_older_format_is_refused(
 ) -> None:
     file, _ = snapshot
     raw = file.path.read_bytes()
-    tail = decode_tail(raw[-TAIL_BYTES:])
+    footer = decode_footer(raw[-FOOTER_BYTES:])
     with monkeypatch.context() as older:
         older.setattr(file_format, "VERSION", 3)
-        raw = raw[:-TAIL_BYTES] + tail.encode()
+        raw = raw[:-FOOTER_BYTES] + footer.encode()
     folder = IncomingFolder(tmp_path, CLUSTER, file.name)
     folder.open()
     folder.write(0, raw)
@@ -441,10 +441,10 @@ def test_a_database_that_is_older_than_its_tail_claims_is_not_sealed(
 ) -> None:
     file, _ = snapshot
     raw = file.path.read_bytes()
-    tail = decode_tail(raw[-TAIL_BYTES:])._replace(index=61)
+    footer = decode_footer(raw[-FOOTER_BYTES:])._replace(index=61)
     with closing(IncomingFolder(tmp_path, CLUSTER, file.name._replace(index=61))) as folder:
         folder.open()
-        folder.write(0, raw[:-TAIL_BYTES] + tail.encode())
+        folder.write(0, raw[:-FOOTER_BYTES] + footer.encode())
         with pytest.raises(CorruptionError, match="unlike its name"):
             folder.finish()
     assert not (folder.path / FLUSHED).exists()

@@ -9,7 +9,7 @@ Raft accepts the message, its next batch of output, a *Ready*, has a record for 
 database is replaced only once that record is durable. Otherwise a crash could leave a database that
 is ahead of its log.
 
-    chunks -> COMPLETE -> the SNAPSHOT message (`try_claim`) -> Ready.snapshot (`save`) ->
+    chunks -> COMPLETE -> the SNAPSHOT message (`try_pin`) -> Ready.snapshot (`save`) ->
     its record is durable (`on_durable`) -> INSTALL to the applier -> INSTALLED
 
 Invariants:
@@ -108,7 +108,7 @@ class IncomingSnapshots:
         self.phase = _InstallPhase.IDLE
         self.wants_turn = False
         self.accepts_repair = True
-        self.claimed: Snapshot | None = None  # what this process has offered to Raft
+        self.pinned: Snapshot | None = None  # what this process has offered to Raft
         self.unsynced_record: _LogRecord | None = None  # set while RECORDING
         self.repeats = Repeats()  # the leader offers a refused file again every second
         self.meters = TransferMeters(
@@ -220,16 +220,16 @@ class IncomingSnapshots:
         for member, ack in acks:
             self.members.send(member, PeerFrame.CHUNK_ACK, ack.encode(), urgent=True)
 
-    def try_claim(self, message: Message) -> bool:
+    def try_pin(self, message: Message) -> bool:
         """Claim the file for a SNAPSHOT message. Return whether Raft may handle the message."""
         snapshot = message.snapshot
         receiver = self.receiver
-        if snapshot is None or receiver is None or self.claimed is not None:
+        if snapshot is None or receiver is None or self.pinned is not None:
             return False
         if not receiver.holds(snapshot.index, snapshot.term):
             return False
-        receiver.claim()
-        self.claimed = snapshot
+        receiver.pin()
+        self.pinned = snapshot
         if self.phase is _InstallPhase.IDLE:
             self._enter(_InstallPhase.OFFERED)
         return True
@@ -247,17 +247,15 @@ class IncomingSnapshots:
         Otherwise the message may be from a deposed leader, and the file is kept until the applied
         state overtakes it.
         """
-        assert self.receiver is not None and self.claimed is not None
-        if self.can_repair_with(self.claimed):
+        assert self.receiver is not None and self.pinned is not None
+        if self.can_repair_with(self.pinned):
             self._enter(_InstallPhase.INSTALLING)
             hit("repair-install")
-            self.applier.send(
-                Frame.INSTALL, Install(self.claimed.index, self.claimed.term).encode()
-            )
+            self.applier.send(Frame.INSTALL, Install(self.pinned.index, self.pinned.term).encode())
         else:
             self._enter(_InstallPhase.IDLE)
-            self.claimed = None
-            self.receiver.unclaim()
+            self.pinned = None
+            self.receiver.unpin()
 
     def can_repair_with(self, snapshot: Snapshot) -> bool:
         """Return whether a quarantined applier runs, and the snapshot matches the committed log."""
@@ -270,7 +268,7 @@ class IncomingSnapshots:
 
     def save(self, number: int, snapshot: Snapshot) -> None:
         """Write the record for the snapshot of Ready `number` to the WAL."""
-        assert self.claimed is not None
+        assert self.pinned is not None
         self.wal.save_snapshot(
             snapshot.index,
             snapshot.term,
@@ -322,8 +320,8 @@ class IncomingSnapshots:
         if self.phase is not _InstallPhase.RECORDING:  # only `on_durable` ends that phase
             self._enter(_InstallPhase.IDLE)
         self.incoming_index = 0
-        if self.claimed is not None:
+        if self.pinned is not None:
             assert self.receiver is not None and self.thread is not None
-            self.claimed = None
+            self.pinned = None
             self.receiver.release()
             self.thread.forget()

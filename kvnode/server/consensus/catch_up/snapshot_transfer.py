@@ -14,7 +14,7 @@ Invariants
  2. COMPLETE is sent only after the file is complete, verified and durable.
  3. One file is received at a time. A newer file replaces it at once. Any other file replaces it
     only after STALE_SECONDS without a chunk.
- 4. A claimed file, which Raft knows about, is not replaced until `release` or `unclaim`.
+ 4. A claimed file, which Raft knows about, is not replaced until `release` or `unpin`.
 
 Messages may be lost, repeated or reordered. `now` is monotonic time in seconds.
 """
@@ -181,7 +181,7 @@ class ChunkReceiver:
         self._written = 0  # the bytes that the disk has written
         self._round = 0
         self._contact_at = 0.0
-        self._claimed = False
+        self._pinned = False
 
     def holds(self, index: int, term: int) -> bool:
         """Return whether this snapshot is complete, verified and durable."""
@@ -189,18 +189,18 @@ class ChunkReceiver:
             return False
         return (self.name.index, self.name.term) == (index, term)
 
-    def claim(self) -> None:
+    def pin(self) -> None:
         """Protect the complete file from being replaced while Raft handles it."""
         assert self._phase == _ReceivePhase.COMPLETE
-        self._claimed = True
+        self._pinned = True
 
-    def unclaim(self) -> None:
+    def unpin(self) -> None:
         """Keep the file, but allow another one to replace it."""
-        self._claimed = False
+        self._pinned = False
 
     def release(self) -> None:
         """Forget the file, because it was installed or is useless."""
-        self._claimed = False
+        self._pinned = False
         self.name = None
 
     def on_chunk(self, sender: int, chunk: Chunk, now: float) -> list[AddressedAck]:
@@ -237,7 +237,7 @@ class ChunkReceiver:
         return self._ack()
 
     def _may_replace(self, name: SnapshotID, now: float) -> bool:
-        if self._claimed or not self._wanted(name.index):
+        if self._pinned or not self._wanted(name.index):
             return False
         if self.name is None or now - self._contact_at > STALE_SECONDS:
             return True

@@ -1,7 +1,8 @@
 """Publishes this member's attributes: requests a change that puts them into the member table.
 
 The attributes are its name, its client URLs, its version, the newest format that it can read, and
-its *incarnation*, which identifies this start of the data directory (safeguards/stale_copy_guard).
+its *incarnation*, which identifies this start of the data directory
+(safeguards/stale_copy_detector).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
   - It was removed.
   - Its data directory is a stale copy, which may have forgotten votes and entries
-    (safeguards/stale_copy_guard).
+    (safeguards/stale_copy_detector).
   - Its version of kvnode is too old for the cluster's format.
 
 In the first two cases it also *fences off* the directory: it leaves a note there that makes all
@@ -25,7 +25,7 @@ from kvnode.raft.types import LEADER
 from kvnode.server.bootstrap.identity import UNUSABLE
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership.table import AppliedTable
-from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
+from kvnode.server.consensus.safeguards.stale_copy_detector import StaleCopyDetector
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_REMOVED, ProcessContext
 
@@ -45,7 +45,7 @@ class ExclusionHandler:
         node: RaftNode,
         members: MemberLinks,
         applied: AppliedTable,
-        stale_copy_guard: StaleCopyGuard,
+        stale_copy_detector: StaleCopyDetector,
         send_to_gateways: Callable[[int, bytes], None],
         exit_process: Callable[[int], None],
     ) -> None:
@@ -54,7 +54,7 @@ class ExclusionHandler:
         self.node = node
         self.members = members
         self.applied = applied
-        self.stale_copy_guard = stale_copy_guard
+        self.stale_copy_detector = stale_copy_detector
         self.send_to_gateways = send_to_gateways
         self.exit_process = exit_process
         self.exit_reason = ""  # why this member is about to stop
@@ -68,7 +68,7 @@ class ExclusionHandler:
             self.fence_off_and_exit(WAS_REMOVED)
         # If the table has a start that this directory never made, another copy has made it.
         own = self.applied.table.members.get(self.context.member)
-        if own is not None and not self.stale_copy_guard.own_starts().includes(own.incarnation):
+        if own is not None and not self.stale_copy_detector.own_starts().includes(own.incarnation):
             self.fence_off_and_exit(
                 older_copy_text(own.id, self.context.incarnation, own.incarnation), EXIT_FATAL
             )
@@ -107,7 +107,9 @@ class ExclusionHandler:
             return
         self.exit_reason = why
         log.error(f"{why}: it stops. {UNUSABLE}")
-        self.stale_copy_guard.files.fence_off(why if why == WAS_REMOVED else f"{why}. {UNUSABLE}")
+        self.stale_copy_detector.files.fence_off(
+            why if why == WAS_REMOVED else f"{why}. {UNUSABLE}"
+        )
         if status == EXIT_REMOVED:
             self.send_to_gateways(Frame.REMOVED, b"")
             self.loop.after(GOODBYE_SECONDS, partial(self.exit_process, status))

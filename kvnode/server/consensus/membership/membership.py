@@ -27,7 +27,7 @@ from kvnode.server.consensus.membership.promotion import LearnerPromoter
 from kvnode.server.consensus.membership.requests import MemberRequests
 from kvnode.server.consensus.membership.table import AppliedTable
 from kvnode.server.consensus.safeguards.leadership_transfer import LeadershipTransfer
-from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
+from kvnode.server.consensus.safeguards.stale_copy_detector import StaleCopyDetector
 from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
 from kvnode.server.process import ProcessContext
@@ -46,7 +46,7 @@ class Membership:
         send_to_gateways: Callable[[int, bytes], None],
         members: MemberLinks,
         transfer: LeadershipTransfer,
-        stale_copy_guard: StaleCopyGuard,
+        stale_copy_detector: StaleCopyDetector,
         upgrade: UpgradeRounds,
         exit_process: Callable[[int], None],
     ) -> None:
@@ -54,17 +54,24 @@ class Membership:
         self.loop = loop
         self.send_to_gateways = send_to_gateways
         self.upgrade = upgrade
-        self.applied = applied = AppliedTable(context, node, members, stale_copy_guard)
+        self.applied = applied = AppliedTable(context, node, members, stale_copy_detector)
         self.format_in_force = applied.table.format_in_force  # saves each entry a Python call
         self.requests = requests = MemberRequests(
-            context, loop, node, server, members, transfer, applied, stale_copy_guard, upgrade
+            context, loop, node, server, members, transfer, applied, stale_copy_detector, upgrade
         )
         self.notices = NoticeReceiver(server, gateways, members, context.heartbeats.is_any_overdue)
         self.joining = JoinHandler(context, node, members, applied, requests)
         self.promotion = LearnerPromoter(loop, node, applied, requests)
         self.attributes = AttributePublisher(context, applied, requests)
         self.exclusion = ExclusionHandler(
-            context, loop, node, members, applied, stale_copy_guard, send_to_gateways, exit_process
+            context,
+            loop,
+            node,
+            members,
+            applied,
+            stale_copy_detector,
+            send_to_gateways,
+            exit_process,
         )
 
     def on_table(self, payload: bytes) -> None:

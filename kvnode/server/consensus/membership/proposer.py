@@ -36,7 +36,7 @@ from kvnode.raft.types import Role
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership.notices import NoticeSender
 from kvnode.server.consensus.safeguards.member_health import MemberHealth, Problem
-from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
+from kvnode.server.consensus.safeguards.stale_copy_detector import StaleCopyDetector
 from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
 from kvnode.state.members import MemberTable
@@ -93,7 +93,7 @@ class MemberChangeProposer:
         node: RaftNode,
         members: MemberLinks,
         health: MemberHealth,
-        stale_copy_guard: StaleCopyGuard,
+        stale_copy_detector: StaleCopyDetector,
         upgrade: UpgradeRounds,
         timeout: float,
     ) -> None:
@@ -102,7 +102,7 @@ class MemberChangeProposer:
         self.node = node
         self.members = members
         self.health = health
-        self.stale_copy_guard = stale_copy_guard
+        self.stale_copy_detector = stale_copy_detector
         self.upgrade = upgrade
         self.timeout = timeout  # the seconds after which a silent member counts as down
         self.wait_seconds = 2 * config.stall_seconds  # for members to become healthy
@@ -319,7 +319,7 @@ class MemberChangeProposer:
         """
         node = self.node
         if not (format or table.format):
-            format = min([versions.FORMAT, *self.stale_copy_guard.formats.values()])
+            format = min([versions.FORMAT, *self.stale_copy_detector.formats.values()])
         context = encode_members(
             [row] if row else [],
             format=format,

@@ -42,7 +42,7 @@ from kvnode.server.consensus.membership.proposer import MemberChangeProposer, Me
 from kvnode.server.consensus.membership.requested_transfer import RequestedTransfer
 from kvnode.server.consensus.membership.table import AppliedTable
 from kvnode.server.consensus.safeguards.leadership_transfer import LeadershipTransfer
-from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
+from kvnode.server.consensus.safeguards.stale_copy_detector import StaleCopyDetector
 from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
 from kvnode.server.process import ProcessContext
@@ -67,7 +67,7 @@ class MemberRequests:
         members: MemberLinks,
         leadership_transfer: LeadershipTransfer,
         applied: AppliedTable,
-        stale_copy_guard: StaleCopyGuard,
+        stale_copy_detector: StaleCopyDetector,
         upgrade: UpgradeRounds,
     ) -> None:
         self.context = context
@@ -87,7 +87,7 @@ class MemberRequests:
         )
         health = leadership_transfer.health
         self.proposer = MemberChangeProposer(
-            context.config, loop, node, members, health, stale_copy_guard, upgrade, self.timeout
+            context.config, loop, node, members, health, stale_copy_detector, upgrade, self.timeout
         )
         members.handlers[PeerFrame.MEMBER_REQUEST] = self.on_forwarded
         members.handlers[PeerFrame.MEMBER_RESPONSE] = self.on_response

@@ -15,7 +15,7 @@ from kvnode.net.frames import Members
 from kvnode.raft.node import RaftNode
 from kvnode.server.consensus.initial_members import initial_members_table
 from kvnode.server.consensus.member_links import MemberLinks
-from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
+from kvnode.server.consensus.safeguards.stale_copy_detector import StaleCopyDetector
 from kvnode.server.process import ProcessContext
 from kvnode.state.members import MemberTable
 
@@ -43,12 +43,12 @@ class AppliedTable:
         context: ProcessContext,
         node: RaftNode,
         members: MemberLinks,
-        stale_copy_guard: StaleCopyGuard,
+        stale_copy_detector: StaleCopyDetector,
     ) -> None:
         self.context = context
         self.node = node
         self.members = members
-        self.stale_copy_guard = stale_copy_guard
+        self.stale_copy_detector = stale_copy_detector
         self.table = initial_members_table(context)
         self.index = 0  # the applied index at which the applier sent `table`, or 0
 
@@ -80,8 +80,8 @@ class AppliedTable:
             return
         table = self.table.members
         removed = self.table.removed
-        self.stale_copy_guard.forget(removed)
-        self.stale_copy_guard.learn({row.id: row.incarnation for row in table.values()})
+        self.stale_copy_detector.forget(removed)
+        self.stale_copy_detector.learn({row.id: row.incarnation for row in table.values()})
         urls = {row.id: row.peer_urls for row in table.values()}
         # If the database can't be read, the table comes from the bootstrap flags. For a member that
         # bootstrapped the cluster alone, only the configuration then shows that others have joined.
@@ -89,5 +89,5 @@ class AppliedTable:
         self.members.set_members(urls, listen=self.context.config.auto_join or has_others)
         if self.members.net is not None:
             self.members.net.set_known(
-                removed, self.stale_copy_guard.known, self.table.format_in_force
+                removed, self.stale_copy_detector.known, self.table.format_in_force
             )

@@ -29,8 +29,8 @@ cdef cppclass Client:
     string name  # that it gives itself
     bint is_connection
     uint64_t pipeline  # identifies a connection whose writes must stay in order; else 0
-    # The last lookup. The pointers are valid while `epoch` is the meter's.
-    uint64_t epoch
+    # The last lookup. The pointers are valid while `rows_version` is the meter's.
+    uint64_t rows_version
     uint32_t user
     Totals *totals
     void *limit  # a RateLimit, or NULL
@@ -41,20 +41,20 @@ cdef inline void name_client(Client *client, kv_slice name) noexcept:
     if client.name.empty():
         # With GCC 13 or newer, `assign` needs a libstdc++ that older servers lack.
         client.name.append(<const char *> name.p, min(name.n, <size_t> CLIENT_NAME_BYTES_MAX))
-        client.epoch = UNBOUND
+        client.rows_version = UNBOUND
 
 
 @cython.final
 cdef class LoadMeter:
     cdef readonly KeySampler keys
-    cdef uint64_t epoch
+    cdef uint64_t rows_version
     cdef set referenced  # what the clients of this epoch point to
     cdef Totals unreported
     cdef dict user_names  # by number
     cdef object name_of, row_of, limit_of
 
     cdef inline Totals *totals(self, Client *client, uint32_t user) except NULL:
-        if client.epoch != self.epoch or client.user != user:
+        if client.rows_version != self.rows_version or client.user != user:
             self.bind(client, user)
         return client.totals
 
@@ -62,7 +62,7 @@ cdef class LoadMeter:
     cdef inline bint try_start(
         self, Client *client, uint32_t user, int kind, kv_slice body
     ) except -1:
-        if client.epoch != self.epoch or client.user != user:
+        if client.rows_version != self.rows_version or client.user != user:
             self.learn_name(user)
             self.bind(client, user)
         return client.limit == NULL or self.try_limit(client, kind, body)

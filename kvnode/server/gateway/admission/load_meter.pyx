@@ -80,7 +80,7 @@ cdef class LoadMeter:
 
     def unbind_all(self) -> None:
         """Makes each account look up its row and its limit again."""
-        self.epoch += 1
+        self.rows_version += 1
         self.referenced = set()
 
     cdef int learn_name(self, uint32_t user) except -1:
@@ -112,7 +112,7 @@ cdef class LoadMeter:
         # Limits are set by a user's name. If that is not cached, the lookup above has missed the
         # user's limit. So stay unbound, and the next request learns the name and looks again.
         cdef bint has_name = user == USER_NOBODY or user in self.user_names
-        client.epoch = self.epoch if has_name else <uint64_t> UNBOUND
+        client.rows_version = self.rows_version if has_name else <uint64_t> UNBOUND
         return 0
 
     cdef bint try_limit(self, Client *client, int kind, kv_slice body) except -1:

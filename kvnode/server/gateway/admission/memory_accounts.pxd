@@ -12,9 +12,9 @@ from kvnode.server.gateway.admission.load_meter cimport Client, LoadMeter
 cdef enum:
     NODE_ACCOUNT = 0  # the number of the node's own account, which has no limit
     STREAM_ROOM = 524288  # the output that a stream may queue
-    NARROW_ROOM = 32768  # the same while memory is short
+    REDUCED_ROOM = 32768  # the same while memory is short
 
-cdef enum Verdict:
+cdef enum Decision:
     GO
     WAIT
     REFUSE
@@ -61,7 +61,7 @@ cdef struct RequestHandle:
     uint8_t wait_reason  # the last WaitReason that delayed a write
     uint32_t account
     uint32_t conn  # the writer defines the meaning of conn, generation and id
-    uint32_t generation
+    uint32_t reuse_count
     uint32_t id
     uint32_t size  # of the request, in bytes
     uint32_t expected  # the size of its client's recent responses; set by start_write
@@ -107,7 +107,7 @@ cdef struct WaitingRequest:
 cdef cppclass Account:
     uint32_t number
     bint is_ordered  # it sends writes without awaiting earlier ones, and they keep their order
-    uint32_t refs  # its connection, each request in progress, and `backlogged`
+    uint32_t refs  # its connection, each request in progress, and `waiting_accounts`
     int64_t in_bytes  # calls, headers, incomplete messages and waiting requests
     int64_t out_bytes  # unread responses
     int64_t stream_excess  # the part of those beyond each stream's `unread_step`
@@ -142,7 +142,7 @@ cdef class MemoryAccounts:
     cdef readonly LoadMeter load
     cdef vector[Account *] table
     cdef vector[uint32_t] free_numbers
-    cdef vector[Account *] backlogged  # accounts with waiting requests
+    cdef vector[Account *] waiting_accounts  # accounts with waiting requests
     cdef vector[Account *] starved  # accounts with a stream that has got no room at all
     cdef readonly object budget
     cdef Thresholds limits
@@ -244,11 +244,11 @@ cdef class MemoryAccounts:
     cdef inline int64_t equal_share(self) noexcept nogil:
         return self.messages_max // (self.clients + 1)
 
-    cdef Verdict for_gateway(self) noexcept nogil
-    cdef Verdict for_execution(self, int64_t n) noexcept nogil
-    cdef Verdict for_request(self, const Account *account) noexcept nogil
-    cdef Verdict for_output(self, const Account *account, Output output) noexcept nogil
-    cdef Verdict for_read(self, const Account *account) noexcept nogil
+    cdef Decision for_gateway(self) noexcept nogil
+    cdef Decision for_execution(self, int64_t n) noexcept nogil
+    cdef Decision for_request(self, const Account *account) noexcept nogil
+    cdef Decision for_output(self, const Account *account, Output output) noexcept nogil
+    cdef Decision for_read(self, const Account *account) noexcept nogil
     cdef bint may_hold_writes(self, const Account *account) noexcept nogil
     cdef bint above_share(self, int64_t n) noexcept nogil
     cdef int64_t upload_room(self, const Account *account) noexcept nogil

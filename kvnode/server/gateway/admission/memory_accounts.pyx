@@ -198,15 +198,16 @@ cdef class MemoryAccounts:
         cdef AccountHolder holder
         cdef int64_t in_bytes = 0, out_bytes = 0
         unused = {number for number in self.free_numbers}
-        backlogged = {account.number for account in self.backlogged}
+        waiting_accounts = {account.number for account in self.waiting_accounts}
         held = {holder.account.number for holder in self.holders}
         assert <size_t> len(unused) == self.free_numbers.size(), "an account was freed twice"
-        assert unused.isdisjoint(held | backlogged), "a free account is in use"
+        assert unused.isdisjoint(held | waiting_accounts), "a free account is in use"
         for account in self.table:
             in_bytes += account.in_bytes
             out_bytes += account.out_bytes
             assert min(account.in_bytes, account.out_bytes, account.expected) >= 0
-            assert not account.waiting_count or account.number in backlogged, "requests are lost"
+            if account.waiting_count:
+                assert account.number in waiting_accounts, "requests are lost"
             assert (account.refs == 0) == (account.number in unused)
             if account.refs == 0:
                 assert account.in_bytes == account.out_bytes == 0, "a free account holds bytes"
@@ -259,13 +260,13 @@ cdef class MemoryAccounts:
             self.measured_ns = meter_now_ns()
         return 0
 
-    cdef Verdict for_gateway(self) noexcept nogil:
+    cdef Decision for_gateway(self) noexcept nogil:
         """Returns the verdict on the whole gateway. WAIT: memory is tight. REFUSE: it is full."""
         if self.exhausted or self.held_bytes() > self.pools.full:
             return REFUSE
         return WAIT if self.overloaded or self.held_bytes() > self.pools.tight else GO
 
-    cdef Verdict for_execution(self, int64_t n) noexcept nogil:
+    cdef Decision for_execution(self, int64_t n) noexcept nogil:
         """Returns the verdict on reading any request, while those in execution take n bytes."""
         if n > self.limits.executing_max:
             return REFUSE
@@ -275,7 +276,7 @@ cdef class MemoryAccounts:
         """Whether the gateway is full, and n bytes exceed an equal share of it."""
         return self.for_gateway() == REFUSE and n > self.equal_share()
 
-    cdef Verdict for_request(self, const Account *account) noexcept nogil:
+    cdef Decision for_request(self, const Account *account) noexcept nogil:
         """Returns the verdict on a client's next request. WAIT: slow the client down."""
         cdef int64_t held = max(account.in_bytes, unread_bytes(account, SMALL))
         if account.number == NODE_ACCOUNT:
@@ -288,7 +289,7 @@ cdef class MemoryAccounts:
             return REFUSE
         return WAIT if held > self.limits.client_busy else GO
 
-    cdef Verdict for_output(self, const Account *account, Output output) noexcept nogil:
+    cdef Decision for_output(self, const Account *account, Output output) noexcept nogil:
         """Returns the verdict on a client's next output of this kind: GO or WAIT."""
         cdef int64_t unread = unread_bytes(account, output)
         if account.number == NODE_ACCOUNT:
@@ -299,7 +300,7 @@ cdef class MemoryAccounts:
             return WAIT
         return WAIT if unread >= self.unread_max[<int> output] or self.above_share(unread) else GO
 
-    cdef Verdict for_read(self, const Account *account) noexcept nogil:
+    cdef Decision for_read(self, const Account *account) noexcept nogil:
         """Returns the verdict on starting a client's next read.
 
         REFUSE means that too many of its requests wait already.
@@ -357,7 +358,7 @@ cdef class MemoryAccounts:
                 self.starved.push_back(account)
             return 0
         if account.out_bytes > self.limits.unread_step or self.for_gateway() != GO:
-            return NARROW_ROOM
+            return REDUCED_ROOM
         return STREAM_ROOM
 
     cdef bint take_starved(self, bint is_timer) noexcept nogil:
@@ -565,7 +566,7 @@ cdef class MemoryAccounts:
     @property
     def has_waiting_requests(self) -> bool:
         """Whether requests may be waiting for memory. They need a turn after each tick."""
-        return self.read_bytes > 0 or not self.backlogged.empty()
+        return self.read_bytes > 0 or not self.waiting_accounts.empty()
 
     cdef WaitingRequest *add_waiting(
         self, const RequestHandle *ref, Queue queue, int kind, const uint8_t *p, size_t n
@@ -573,7 +574,7 @@ cdef class MemoryAccounts:
         """Queues a request in its account. The caller fills in the other fields of the result."""
         cdef Account *account = self.of(ref)
         if account.waiting_count == 0:
-            self.backlogged.push_back(account)
+            self.waiting_accounts.push_back(account)
             account.refs += 1
         account.waiting_count += 1
         account.waiting[<int> queue].push_back(EMPTY)
@@ -597,13 +598,13 @@ cdef class MemoryAccounts:
         """
         self.turn += 1
         self.reservation_waits = False  # a write that still waits sets it again
-        taken.swap(self.backlogged)
+        taken.swap(self.waiting_accounts)
 
     cdef int put_back(self, Account *account) except -1:
         if account.waiting_count == 0:
             self.unref(account)
         else:
-            self.backlogged.push_back(account)
+            self.waiting_accounts.push_back(account)
         return 0
 
     # --- requests in progress -------------------------------------------------------------------
@@ -718,7 +719,7 @@ cdef class AccountHolder:
             client.common_name = self.author.removeprefix(CERTIFICATE)
         client.is_connection = is_connection
         # This makes the load meter look up the client's totals and rate limit again.
-        client.epoch = UNBOUND
+        client.rows_version = UNBOUND
 
     def count_as(self, AccountHolder connection not None) -> None:
         """Counts a call for a connection's client, which is cheaper than describing that again.
@@ -732,7 +733,7 @@ cdef class AccountHolder:
         self.account.grantor = connection.account.grantor
         self.account.client.host = connection.account.client.host
         self.account.client.common_name = connection.account.client.common_name
-        self.account.client.epoch = UNBOUND
+        self.account.client.rows_version = UNBOUND
 
     def set_name(self, bytes name not None) -> None:
         """Records the name that its client gives itself. The first one stays."""

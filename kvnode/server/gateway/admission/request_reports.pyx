@@ -38,7 +38,7 @@ cdef class RequestReports:
         """Reports a request that is answered at once with this Code."""
         if self.may_want(failed=code != CODE_OK):
             client = client_of(account, user)
-            if self.log.claim(codes.Code(code).name, client):
+            if self.log.try_take_line(codes.Code(code).name, client):
                 self.log.add_request(kind, bytes_of(body), code, client)
         return 0
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared import metrics
-from kvnode._core.shared.connection_errors import guarded
+from kvnode._core.shared.connection_errors import contain_errors
 from kvnode._core.shared.counters import QUARANTINE
 from kvnode.base.auth_epoch import auth_revision_of
 from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
@@ -171,7 +171,7 @@ class Authenticator(StoredUsers):
                 done(code, token, number)
 
         stored = user.record.password if user is not None else None
-        on_checked = guarded(checked, lambda: refuse(Code.UNAVAILABLE))
+        on_checked = contain_errors(checked, lambda: refuse(Code.UNAVAILABLE))
         encoded = password.encode()[:BYTES_MAX]
         attempt = LoginAttempt(peer, name, encoded, stored or None, on_checked)
         caller.when_disconnected(self.passwords.verify(attempt))

@@ -11,8 +11,8 @@ cdef class Deadlines:
         double stall_seconds_max
         double long_stall_end  # when the gateway continued after its last long stall
         double running_at  # when the gateway was last seen running
-        double backlog_age  # the requests in the sockets may be this old; 0 without a backlog
-        double backlog_since
+        double old_input_age  # the requests in the sockets may be this old; 0 without a backlog
+        double old_input_since
         double last_result_at
         double results_since  # since then, no pause between two results has exceeded the timeout
         object resumed  # the deadline of the request that `keeping` is resuming, or None

@@ -32,8 +32,8 @@ STANDSTILL_SECONDS = 2.0  # a running gateway calls `tick` twice in this time
 cdef double TIMEOUT_SECONDS_MAX = 1e9
 
 cdef enum:
-    BACKLOG_SECONDS_MIN = 1  # the clients' kernels deliver what they hold
-    BACKLOG_SECONDS_MAX = 10  # a saturated gateway is never idle, and must take writes again
+    OLD_INPUT_SECONDS_MIN = 1  # the clients' kernels deliver what they hold
+    OLD_INPUT_SECONDS_MAX = 10  # a saturated gateway is never idle, and must take writes again
     IDLE_ITERATIONS = 20  # of the event loop; a new connection needs a few until its first request
 
 
@@ -65,8 +65,8 @@ cdef class Deadlines:
         if self.resumed is not None:
             return self.resumed
         self.tick()
-        cdef double deadline = self.running_at + (self.timeout - self.backlog_age)
-        if self.backlog_age > self.stall_seconds_max:
+        cdef double deadline = self.running_at + (self.timeout - self.old_input_age)
+        if self.old_input_age > self.stall_seconds_max:
             return min(deadline, self.long_stall_end)
         return deadline
 
@@ -89,26 +89,26 @@ cdef class Deadlines:
         cdef double now = self.clock()
         cdef double stall_seconds = now - self.running_at
         if stall_seconds > <double> STANDSTILL_SECONDS:
-            self.expect_backlog(age=stall_seconds)
+            self.expect_old_input(age=stall_seconds)
             if stall_seconds > self.stall_seconds_max:
                 self.long_stall_end = now
         self.running_at = now
 
-    def expect_backlog(self, double age) -> None:
+    def expect_old_input(self, double age) -> None:
         """Records that the next requests may have been in the sockets for `age` seconds."""
-        if age > max(self.backlog_age, min(self.timeout / 2, self.stall_seconds_max)):
+        if age > max(self.old_input_age, min(self.timeout / 2, self.stall_seconds_max)):
             log.warning(
                 "writes may time out for up to %d s: this member has not read its clients' "
                 "requests for %.1f s, and can't tell new writes from those whose callers gave up",
-                BACKLOG_SECONDS_MAX,
+                OLD_INPUT_SECONDS_MAX,
                 age,
             )
-        if not self.backlog_age:
-            self.call_later(BACKLOG_SECONDS_MIN, self.maybe_end_backlog, work_done(), 0)
-        self.backlog_age = max(self.backlog_age, age)
-        self.backlog_since = self.clock()
+        if not self.old_input_age:
+            self.call_later(OLD_INPUT_SECONDS_MIN, self.maybe_end_old_input, work_done(), 0)
+        self.old_input_age = max(self.old_input_age, age)
+        self.old_input_since = self.clock()
 
-    def maybe_end_backlog(self, work_before, int idle_iterations) -> None:
+    def maybe_end_old_input(self, work_before, int idle_iterations) -> None:
         """Ends the backlog once the sockets are empty. Until then, it schedules itself again.
 
         A fixed time would not do, because thousands of connections take seconds to read. Reading a
@@ -116,15 +116,17 @@ cdef class Deadlines:
         loop in a row have done no work.
         """
         self.tick()
-        cdef double seconds = self.running_at - self.backlog_since
+        cdef double seconds = self.running_at - self.old_input_since
         cdef bint is_idle = work_done() == work_before and not self.has_delayed_input()
         idle_iterations = idle_iterations + 1 if is_idle else 0
-        if self.running_at < self.backlog_since + BACKLOG_SECONDS_MIN:  # a new backlog has begun
-            self.call_later(BACKLOG_SECONDS_MIN - seconds, self.maybe_end_backlog, work_done(), 0)
-        elif idle_iterations < IDLE_ITERATIONS and seconds < BACKLOG_SECONDS_MAX:
-            self.call_later(0, self.maybe_end_backlog, work_done(), idle_iterations)
+        if self.running_at < self.old_input_since + OLD_INPUT_SECONDS_MIN:  # another stall
+            self.call_later(
+                OLD_INPUT_SECONDS_MIN - seconds, self.maybe_end_old_input, work_done(), 0
+            )
+        elif idle_iterations < IDLE_ITERATIONS and seconds < OLD_INPUT_SECONDS_MAX:
+            self.call_later(0, self.maybe_end_old_input, work_done(), idle_iterations)
         else:
-            self.backlog_age = 0
+            self.old_input_age = 0
 
     def on_result(self, double now) -> None:
         """Records that the cluster has executed a write of this gateway."""

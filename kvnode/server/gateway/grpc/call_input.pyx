@@ -106,7 +106,7 @@ cdef class CallInput:
         parked, held = set(), set()
         for stream in self.streams.streams:
             if stream.parked:
-                parked.add((stream.call.number, stream.call.generation))
+                parked.add((stream.call.number, stream.call.reuse_count))
             if stream.held:
                 held.add(stream.call.number)
         assert parked == set(self.parked)
@@ -116,7 +116,7 @@ cdef class CallInput:
     cdef void forget(self, Stream *stream) noexcept:
         """Drops the waiting messages of a stream that is about to be released."""
         if stream.parked:
-            del self.parked[stream.call.number, stream.call.generation]
+            del self.parked[stream.call.number, stream.call.reuse_count]
         if stream.held:
             del self.held[stream.call.number]
 
@@ -378,7 +378,7 @@ cdef class CallInput:
 
     cdef int park(self, Stream *stream, bytes message) except -1:
         """Holds back a message. `on_parked` requests a read index and then calls `unpark`."""
-        key = (stream.call.number, stream.call.generation)
+        key = (stream.call.number, stream.call.reuse_count)
         count_work(WORK_PYTHON)
         self.streams.charge(stream.call, PARKED_BYTES + len(message or b""))
         self.parked.setdefault(key, []).append(message)
@@ -388,14 +388,14 @@ cdef class CallInput:
                 self.on_parked(*key)
         return 0
 
-    def unpark(self, uint32_t number, uint32_t generation, Code code) -> None:
+    def unpark(self, uint32_t number, uint32_t reuse_count, Code code) -> None:
         """Retries parked messages after their read index. `code` is that request's error, or 0."""
-        cdef CallHandle call = CallHandle(number, generation)
+        cdef CallHandle call = CallHandle(number, reuse_count)
         cdef Stream *stream = self.streams.find(call)
         cdef bytes message
         if stream == NULL:
             return
-        messages = self.parked.pop((number, generation))
+        messages = self.parked.pop((number, reuse_count))
         stream.parked = False
         if not code and is_unresolved(stream.user):
             # The credentials were unknown here. The database has caught up since, so they are

@@ -22,7 +22,7 @@ cdef enum:
 # Identifies a stream. Later streams reuse the number with a higher generation.
 cdef struct CallHandle:
     uint32_t number
-    uint32_t generation
+    uint32_t reuse_count
 
 # Reference-counted bytes that several streams send.
 cdef struct SharedBytes:
@@ -47,7 +47,7 @@ cdef class CallTransport:
     cdef kv_buf *begin_message(self, CallHandle call) except NULL
     cdef int end_message(self, CallHandle call) except -1
     cdef int undo_message(self, CallHandle call) except -1
-    cdef int send_tail(
+    cdef int send_shared(
         self, CallHandle call, const uint8_t *head, size_t n, SharedBytes *tail
     ) except -1
     cdef int begin_long(self, CallHandle call, uint64_t n) except -1

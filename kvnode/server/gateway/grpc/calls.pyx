@@ -6,7 +6,7 @@ streams. Everything runs on the gateway's event loop.
 
 Invariants:
   1. After on_gone or finish, no upcall names that call again.
-  2. SharedBytes never change once they have been passed to `send_tail`.
+  2. SharedBytes never change once they have been passed to `send_shared`.
 """
 
 from libc.stdlib cimport free, malloc
@@ -105,7 +105,7 @@ cdef class CallTransport:
     cdef int undo_message(self, CallHandle call) except -1:
         raise NotImplementedError
 
-    cdef int send_tail(
+    cdef int send_shared(
         self, CallHandle call, const uint8_t *head, size_t n, SharedBytes *tail
     ) except -1:
         """Sends a message made of `head` and `tail`.

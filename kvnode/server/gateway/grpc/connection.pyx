@@ -22,7 +22,7 @@ Invariants:
   4. The transport of a misbehaving client is closed LINGER_US after its GOAWAY, so that it can read
      the reason.
   5. All input together gets QUEUE_WORK between two flushes. Connections with input left over wait
-     in `backlog`, and get equal shares of the next.
+     in `unread_connections`, and get equal shares of the next.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -59,7 +59,7 @@ cdef class Http2(InProcessStreams):
 
     cdef dict conns  # the open Connections, as keys
     cdef list dirty  # connections that may have output
-    cdef list backlog  # connections with unread input; the first is next
+    cdef list unread_connections  # connections with unread input; the first is next
     cdef uint64_t input_work  # since the last flush
     cdef kv_buf scratch  # the bytes of the next write
     cdef readonly bytearray buffer  # all connections read into this
@@ -93,7 +93,7 @@ cdef class Http2(InProcessStreams):
         self.buffer = bytearray(READ_BYTES)
         self.short_buffer = memoryview(self.buffer)[:SHORT_READ_BYTES]
         self.conns = {}
-        self.backlog = []
+        self.unread_connections = []
         self.dirty = []
 
     def __dealloc__(self):
@@ -120,7 +120,9 @@ cdef class Http2(InProcessStreams):
     @property
     def needs_flush(self) -> bool:
         """Whether input or output is waiting for `flush`. For tests."""
-        return bool(self.touched.size() or self.unblocked.size() or self.dirty or self.backlog)
+        return bool(
+            self.touched.size() or self.unblocked.size() or self.dirty or self.unread_connections
+        )
 
     def check(self) -> None:
         """Also asserts that the lists and flow-control windows match the connections. For tests."""
@@ -128,7 +130,7 @@ cdef class Http2(InProcessStreams):
         super().check()
         for conn in self.conns:
             assert conn.dirty == (conn in self.dirty)
-            assert (conn.unread is not None) == (conn in self.backlog)
+            assert (conn.unread is not None) == (conn in self.unread_connections)
             conn.session.check()
 
     def hold(self, bint on) -> None:
@@ -183,11 +185,11 @@ cdef class Http2(InProcessStreams):
             kv_buf_trim(&self.scratch, SCRATCH_KEEP)
         # A new allowance of work begins, and the deferred input gets it first (invariant 5).
         self.input_work = 0
-        while self.backlog and self.input_work < QUEUE_WORK:
-            (<Connection> self.backlog.pop(0)).resume_input()
+        while self.unread_connections and self.input_work < QUEUE_WORK:
+            (<Connection> self.unread_connections.pop(0)).resume_input()
         if unblocked:  # the method may need another turn
             self.request_flush()
-        if self.touched.size() or self.dirty or self.backlog:
+        if self.touched.size() or self.dirty or self.unread_connections:
             self.request_flush()
             return True
         return False
@@ -254,7 +256,7 @@ cdef class Http2(InProcessStreams):
         return 0
 
     cdef int queue_input(self, Connection conn) except -1:
-        self.backlog.append(conn)
+        self.unread_connections.append(conn)
         return 0
 
     cdef void count_goaway(self) noexcept:
@@ -274,7 +276,7 @@ cdef class Http2(InProcessStreams):
         if self.input_work >= QUEUE_WORK:
             # This turn's work is used up. All input stays in `unread`, and the caller defers it.
             return True
-        cdef uint64_t share = QUEUE_WORK // (len(self.backlog) + 1)
+        cdef uint64_t share = QUEUE_WORK // (len(self.unread_connections) + 1)
         self.busy = self.reading = True
         try:
             return session.receive(unread, min(share, QUEUE_WORK - self.input_work))

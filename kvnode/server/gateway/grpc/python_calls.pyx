@@ -250,7 +250,7 @@ cdef class LocalClient:
     cdef int wake(self) except -1:
         """Makes the next flush call `drain`, unless the stream has been released."""
         cdef Stream *stream = self.streams.streams[self.call.number]
-        if stream.phase != CALL_UNUSED and stream.call.generation == self.call.generation:
+        if stream.phase != CALL_UNUSED and stream.call.reuse_count == self.call.reuse_count:
             self.streams.touch(stream)
         return 0
 

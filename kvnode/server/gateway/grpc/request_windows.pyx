@@ -28,7 +28,7 @@ from kvnode.server.gateway.grpc.response_frames cimport stream_of
 from kvnode.server.gateway.grpc.stream_state cimport is_open, missing_input
 
 cdef enum:
-    NARROW_WINDOW = 2048
+    REDUCED_WINDOW = 2048
     WINDOW_MAX = 1 << 30
 
 
@@ -45,7 +45,7 @@ cdef void give_own_window(nghttp2_session *session, Stream *stream) noexcept:
     """
     if not (stream.has_own_window or stream.half_closed):
         stream.has_own_window = True
-        nghttp2_submit_window_update(session, NGHTTP2_FLAG_NONE, stream.id, NARROW_WINDOW)
+        nghttp2_submit_window_update(session, NGHTTP2_FLAG_NONE, stream.id, REDUCED_WINDOW)
 
 
 cdef void send_window_update_if_due(nghttp2_session *session) noexcept:
@@ -64,7 +64,7 @@ cdef class RequestWindows:
         """Lets a new call send. It has sent `data_bytes` while queued, maybe in a wider window."""
         if self.initial == 0 or (self.was_closed and data_bytes):
             give_own_window(session, stream)
-        if data_bytes > NARROW_WINDOW:
+        if data_bytes > REDUCED_WINDOW:
             grant(session, stream, data_bytes)
 
     cdef int extend(self, nghttp2_session *session, Stream *stream) except -1:
@@ -75,12 +75,12 @@ cdef class RequestWindows:
         if stream.received < stream.granted:
             return 0  # inside a reserved message
         self.end_reservation(stream)
-        if missing_input(stream) > NARROW_WINDOW:
+        if missing_input(stream) > REDUCED_WINDOW:
             # The rest of the message is large, so it needs a reservation first (invariant 1).
             stream.wants_window = True
             self.waiting.insert(stream.id)
             self.reserve(session)
-        elif stream.received - stream.granted >= NARROW_WINDOW // 2:
+        elif stream.received - stream.granted >= REDUCED_WINDOW // 2:
             # Small messages need no reservation. Their window is renewed in steps of 1 KiB or more.
             grant(session, stream, stream.received)
         return 0
@@ -109,7 +109,7 @@ cdef class RequestWindows:
         cdef int64_t total = self.holder.accounts.limits.window
         cdef int64_t room = self.holder.accounts.upload_room(self.holder.account)
         cdef bint narrow = room < 0 or not self.waiting.empty()
-        cdef int32_t initial = NARROW_WINDOW if narrow else STREAM_WINDOW
+        cdef int32_t initial = REDUCED_WINDOW if narrow else STREAM_WINDOW
         cdef bint has_much_data = queue.data_bytes > self.holder.accounts.limits.queued_data
         # Invariant 4. Once the initial window is 0, it stays 0 until the queue is empty.
         if not queue.calls.empty() and (narrow or has_much_data or self.initial == 0):

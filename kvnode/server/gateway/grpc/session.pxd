@@ -7,7 +7,7 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode.net.nghttp2 cimport nghttp2_frame, nghttp2_session
 from kvnode.server.gateway.admission.memory_accounts cimport Account
 from kvnode.server.gateway.grpc.call_queue cimport CallQueue
-from kvnode.server.gateway.grpc.flood_guard cimport FloodGuard
+from kvnode.server.gateway.grpc.flood_detector cimport FloodDetector
 from kvnode.server.gateway.grpc.ping_acks cimport PingAcks
 from kvnode.server.gateway.grpc.python_calls cimport InProcessStreams
 from kvnode.server.gateway.grpc.request_headers cimport RequestHeaders
@@ -41,7 +41,7 @@ cdef class Http2Session:
     cdef CallQueue queue
     cdef RequestHeaders headers
     cdef RequestWindows windows
-    cdef FloodGuard flood_guard
+    cdef FloodDetector flood_detector
     cdef PingAcks ping_acks
 
     cdef bint tick(self, uint64_t now_us) noexcept

@@ -14,7 +14,7 @@ free, new calls wait as unparsed bytes.
 Invariants:
   1. Above the connection's memory limit calls are refused, and a client that keeps calling without
      reading is disconnected.
-  2. A client that sends too many pings or useless frames (`flood_guard`) gets GOAWAY with
+  2. A client that sends too many pings or useless frames (`flood_detector`) gets GOAWAY with
      ENHANCE_YOUR_CALM.
   3. A client with many calls (`call_queue`) or many large requests (`request_windows`) waits.
   4. Frames, decompressed headers and the resets of unanswered calls all count as work.
@@ -177,7 +177,7 @@ cdef int send_data(
     memcpy(dst, head, FRAME_HEADER_BYTES)
     session.streams.take_output(stream, dst + FRAME_HEADER_BYTES, length)
     # A client may send a ping for each DATA frame: grpc-go measures bandwidth that way.
-    session.flood_guard.on_output()
+    session.flood_detector.on_output()
     session.ping_acks.sent_bytes += length
     return 0
 
@@ -253,7 +253,7 @@ cdef class Http2Session:
         self.peer = peer
         self.web = web and streams.routes.web != NULL
         self.headers = RequestHeaders(streams.call_input, header_bytes_max)
-        self.flood_guard = FloodGuard(ping_min_us)
+        self.flood_detector = FloodDetector(ping_min_us)
         self.windows = RequestWindows(holder)
         self.queue = CallQueue(streams.accounts, evict)
         if nghttp2_session_server_new3(&self.handle, callbacks, <void *> self, option, &allocator):
@@ -391,7 +391,7 @@ cdef class Http2Session:
         if headers.refuse_invalid(stream):
             return 0
         if not self.must_slow_down():
-            self.flood_guard.forget_refusals()
+            self.flood_detector.forget_refusals()
         if headers.has_timeout:
             self.streams.set_timeout(stream, headers.timeout_us)
         return self.streams.open_call(stream)
@@ -407,12 +407,12 @@ cdef class Http2Session:
         if kind == NGHTTP2_HEADERS and stream != NULL and stream == self.headers.stream:
             self.on_headers_end(stream)
         elif kind == NGHTTP2_DATA and (frame.hd.length or last):
-            self.flood_guard.on_request_data()
+            self.flood_detector.on_request_data()
         elif kind in (NGHTTP2_DATA, NGHTTP2_SETTINGS, NGHTTP2_PRIORITY):
             # These frames carry no request, so they are limited (invariant 2). DATA is empty here.
             if kind == NGHTTP2_SETTINGS:  # each setting may change the window of every stream
                 count_work(frame.hd.length // SETTING_BYTES * self.stream_count * WORK_STEP)
-            if self.flood_guard.count_useless_frame() and not self.closing:
+            if self.flood_detector.count_useless_frame() and not self.closing:
                 refusals.report_ended_client(
                     "it sent too many frames that carry no request", address_of(self.peer)
                 )
@@ -421,7 +421,7 @@ cdef class Http2Session:
             now = self.streams.now()
             if ack_ping(&self.ping_acks, self.handle, frame.ping.opaque_data, now) != 0:
                 return NGHTTP2_ERR_CALLBACK_FAILURE
-            if self.flood_guard.count_ping(now) and not self.closing:
+            if self.flood_detector.count_ping(now) and not self.closing:
                 refusals.report_ended_client(refusals.TOO_MANY_PINGS, address_of(self.peer))
                 self.disconnect(b"too_many_pings")
         elif kind == NGHTTP2_PING:
@@ -463,7 +463,7 @@ cdef class Http2Session:
         # If no further large response would fit, the client has left many unread.
         cdef bint is_behind = self.streams.accounts.for_output(self.account, LARGE_READ) != GO
         cdef bint is_not_reading = self.owner.write_paused or is_behind
-        if is_not_reading and self.flood_guard.count_refusal() and not self.closing:
+        if is_not_reading and self.flood_detector.count_refusal() and not self.closing:
             refusals.report_ended_client(refusals.NO_MEMORY, address_of(self.peer))
             self.disconnect(b"too many unread responses")
         self.streams.refuse_for_memory(stream)
@@ -483,7 +483,7 @@ cdef class Http2Session:
         """Notifies nghttp2 of a stream's new output. Returns whether there is any to write."""
         if not submit_output(self.handle, stream):
             return False
-        self.flood_guard.on_output()
+        self.flood_detector.on_output()
         return True
 
     cdef bint take_frames(self, kv_buf *out, size_t bytes_max) except -1:

@@ -42,7 +42,7 @@ cdef class Streams(CallTransport):
         if call.number >= self.streams.size():
             return NULL
         cdef Stream *stream = self.streams[call.number]
-        return stream if stream.call.generation == call.generation and is_open(stream) else NULL
+        return stream if stream.call.reuse_count == call.reuse_count and is_open(stream) else NULL
 
     cdef uint64_t now(self) noexcept
     cdef Stream *new_stream(self, Account *account) except NULL

@@ -239,7 +239,7 @@ cdef class Streams(CallTransport):
             stream = self.unused.back()
             self.unused.pop_back()
         stream.phase = CALL_NEW
-        stream.call.generation += 1
+        stream.call.reuse_count += 1
         stream.http_status = b"200"
         stream.started_us = self.now()
         stream.account = account
@@ -427,7 +427,7 @@ cdef class Streams(CallTransport):
             kv_buf_trim(&stream.out, KEEP_BYTES)
         return 0
 
-    cdef int send_tail(
+    cdef int send_shared(
         self, CallHandle call, const uint8_t *head, size_t n, SharedBytes *tail
     ) except -1:
         cdef Stream *stream = self.find(call)

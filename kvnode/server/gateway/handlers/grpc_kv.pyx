@@ -58,7 +58,7 @@ cdef class KvMethods(MethodHandler):
     cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
         cdef RequestHandle ref = self.writer.handle(
             conn=call.number,
-            generation=call.generation,
+            reuse_count=call.reuse_count,
             id=method,
             size=n,
             account=self.calls.account(call),
@@ -89,9 +89,12 @@ cdef class KvMethods(MethodHandler):
 
     cdef int on_gone(self, CallHandle call, int method) except -1:
         # The call may be among the reads that take several turns (long_reads). Or its request may
-        # wait for memory, in a queue of its client's account, which is then `backlogged`. Only a
-        # turn notices that the call is gone, and frees its memory.
-        if self.dispatcher.reads.longs.reads.size() or self.dispatcher.accounts.backlogged.size():
+        # wait for memory, in a queue of its client's account, which is then `waiting_accounts`.
+        # Only a turn notices that the call is gone, and frees its memory.
+        if (
+            self.dispatcher.reads.longs.reads.size()
+            or self.dispatcher.accounts.waiting_accounts.size()
+        ):
             self.wake()
         return 0
 

@@ -170,7 +170,7 @@ class _Connection:
     # --- requests -------------------------------------------------------------------------------
 
     def _soon(self, work: Callable[[], None]) -> None:
-        self.loop.call_soon(connection_errors.guarded(work, self.transport.abort))
+        self.loop.call_soon(connection_errors.contain_errors(work, self.transport.abort))
 
     def _read(self) -> None:
         """Parse the received data up to the end of the current request, and let that continue."""
@@ -249,7 +249,7 @@ class _Connection:
         if self.draining or self.transport.is_closing():
             self.transport.abort()
         else:
-            connection_errors.guarded(self._hand_over, self.transport.abort)(module, request)
+            connection_errors.contain_errors(self._hand_over, self.transport.abort)(module, request)
 
     def _hand_over(self, module: ModuleType, request: Request) -> None:
         self.connections.discard(self)
@@ -296,7 +296,7 @@ class _Connection:
         """Replace the connection's only timer."""
         self._cancel_timer()
         self.timer = self.loop.call_later(
-            seconds, connection_errors.guarded(then, self.transport.abort)
+            seconds, connection_errors.contain_errors(then, self.transport.abort)
         )
 
     def refuse(self, status: int) -> None:

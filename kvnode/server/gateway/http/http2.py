@@ -46,7 +46,7 @@ class Http2Exchange(Exchange):
     def wake(self) -> None:
         if not self.is_wake_due:
             self.is_wake_due = True
-            on_change = connection_errors.guarded(self._on_change, self._abort)
+            on_change = connection_errors.contain_errors(self._on_change, self._abort)
             asyncio.get_running_loop().call_soon(on_change)
 
     def _on_change(self) -> None:

@@ -19,7 +19,7 @@ import time
 from collections import deque
 from collections.abc import Iterator
 
-from kvnode._core.shared.connection_errors import guarded
+from kvnode._core.shared.connection_errors import contain_errors
 from kvnode.base import limits
 from kvnode.base.codes import Grpc
 from kvnode.server.gateway.grpc.python_calls import LocalCall
@@ -186,7 +186,7 @@ class JsonCall:
             if time.monotonic() > until:
                 self.is_forwarding_due = True
                 asyncio.get_running_loop().call_soon(
-                    guarded(self._continue_forwarding, self.exchange.on_gone)
+                    contain_errors(self._continue_forwarding, self.exchange.on_gone)
                 )
                 return
         self.requests = None

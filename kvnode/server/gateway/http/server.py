@@ -23,7 +23,7 @@ import logging
 from functools import cached_property
 from typing import Any
 
-from kvnode._core.shared.connection_errors import guarded
+from kvnode._core.shared.connection_errors import contain_errors
 from kvnode.server.gateway.grpc.web_calls import WebCall
 from kvnode.server.gateway.handlers.calls import spawn
 from kvnode.server.gateway.http import http2
@@ -73,7 +73,7 @@ class HttpServer:
                 transport.resume_reading()
                 connection.data_received(first)
 
-        start = guarded(on_loaded, transport.abort)
+        start = contain_errors(on_loaded, transport.abort)
         if self.app.done():
             start(self.app)
         else:
@@ -95,4 +95,4 @@ class HttpServer:
         """Close idle connections now, and the others after their current response."""
         self.closing = True
         for connection in list(self.connections):
-            guarded(connection.shutdown, connection.transport.abort)()
+            contain_errors(connection.shutdown, connection.transport.abort)()

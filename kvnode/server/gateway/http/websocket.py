@@ -196,7 +196,7 @@ class WebSocket(Exchange):
 
     def _parse_soon(self) -> None:
         self.transport.pause_reading()
-        self.loop.call_soon(connection_errors.guarded(self._parse, self.transport.abort))
+        self.loop.call_soon(connection_errors.contain_errors(self._parse, self.transport.abort))
 
     def _parse(self) -> None:
         """Parse for a short time. One read can hold 40,000 frames, which would take 10 MiB."""

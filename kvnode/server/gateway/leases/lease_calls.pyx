@@ -129,7 +129,7 @@ cdef inline LeaseRequest new_request(uint32_t user) noexcept:
 
 
 cdef inline uint64_t key_of(CallHandle call) noexcept nogil:
-    return <uint64_t>call.number << 32 | call.generation
+    return <uint64_t>call.number << 32 | call.reuse_count
 
 
 cdef class LeaseBatch:

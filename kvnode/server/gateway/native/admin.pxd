@@ -21,7 +21,7 @@ cdef class NativeAdmin:
 
 cdef class NativeCall:  # in the order of the dataclass
     cdef public NativeAdmin admin
-    cdef public object conn, generation, request_id, size, kind, body, client, arrived_us
+    cdef public object conn, reuse_count, request_id, size, kind, body, client, arrived_us
 
     cpdef start(self)
     cdef int _admit(self) except -1

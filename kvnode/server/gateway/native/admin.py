@@ -5,7 +5,7 @@ members, it queues *events*, which this module takes once per turn of the event 
 
 These requests use the same handlers as gRPC. One message can hold many of them, and Python is slow.
 So they are queued, and each turn starts only a few for each connection. A connection is named by
-its slot, `conn`, and a `generation`. So a late response can't reach the next client in that slot.
+its slot, `conn`, and a `reuse_count`. So a late response can't reach the next client in that slot.
 
 A *guarded* callback closes its connection if it raises, so that the gateway keeps serving the
 others. `maybe_measure` checks the memory of the process, which the handlers may have increased.
@@ -30,7 +30,11 @@ from kvnode.server.gateway.handlers.routes import NATIVE_HANDLERS, serve_native
 from kvnode.server.gateway.leases.lease_calls import LeaseCalls
 from kvnode.server.gateway.leases.lease_service import FRAME_OF
 from kvnode.server.gateway.member.local_member import LocalMember
-from kvnode.server.gateway.native.hello import HelloExchange, close_after_bug, guard_connection
+from kvnode.server.gateway.native.hello import (
+    HelloExchange,
+    close_after_bug,
+    contain_connection_errors,
+)
 from kvnode.server.gateway.native.native_connections import NativeConnections
 from kvnode.server.gateway.native.waiting_requests import (
     WAITING_KINDS,
@@ -87,18 +91,18 @@ class NativeAdmin:
         assert all(self.waiting.values()), "an empty queue was kept"
 
     def _on_events(self, events: list[tuple[Any, ...]]) -> None:
-        for name, conn, generation, *arguments in events:
+        for name, conn, reuse_count, *arguments in events:
             if name == "hello":
                 hello = HelloExchange(
-                    self.conns, conn, generation, self.member, self.charges, self.batch_bytes_max
+                    self.conns, conn, reuse_count, self.member, self.charges, self.batch_bytes_max
                 )
-                hello.guarded(hello.start)(*arguments)
+                hello.contain_errors(hello.start)(*arguments)
                 self.accounts.maybe_measure()
             elif name == "request":
-                call = NativeCall(self, conn, generation, *arguments)
-                self.waiting.setdefault((conn, generation), deque()).append(call)
+                call = NativeCall(self, conn, reuse_count, *arguments)
+                self.waiting.setdefault((conn, reuse_count), deque()).append(call)
             elif name == "closed":
-                self.charges.on_closed((conn, generation))
+                self.charges.on_closed((conn, reuse_count))
 
     def _start_requests(self) -> None:
         """Start a few requests of each connection in turn."""
@@ -123,7 +127,7 @@ class NativeCall:
 
     admin: NativeAdmin
     conn: int
-    generation: int
+    reuse_count: int
     request_id: int
     size: int
     """With its header. It counts against the connection's open bytes until the response."""
@@ -142,11 +146,13 @@ class NativeCall:
                 self._wait_to_admit_again()
         except Exception as error:
             connection_errors.report(error)
-            close_after_bug(self.admin.conns, self.conn, self.generation)
+            close_after_bug(self.admin.conns, self.conn, self.reuse_count)
 
     def _wait_to_admit_again(self) -> None:
         """This member's database may be lagging, so check again after a read index."""
-        again = guard_connection(self.admin.conns, self.conn, self.generation, self.admit_again)
+        again = contain_connection_errors(
+            self.admin.conns, self.conn, self.reuse_count, self.admit_again
+        )
         self.admin.member.wait_read_index(again)
 
     def _admit(self) -> int:
@@ -168,7 +174,7 @@ class NativeCall:
         elif kind in NATIVE_HANDLERS:
             reply = serve_native(member, kind, body, self.respond, self.client, self.peer)
             if kind in WAITING_KINDS and reply.open:
-                connection = self.conn, self.generation
+                connection = self.conn, self.reuse_count
                 admin.charges.add(connection, self, len(body), reply.on_disconnected)
         elif kind == Kind.SESSION_CLOSE:
             # A session remembers the outcomes of a client's writes. It is stored on all
@@ -178,15 +184,15 @@ class NativeCall:
             self.respond(Code.UNKNOWN_KIND, b"")
 
     def is_wanted(self) -> bool:
-        return self.admin.conns.is_open(self.conn, self.generation)
+        return self.admin.conns.is_open(self.conn, self.reuse_count)
 
     def peer(self) -> SocketAddress:
-        return self.admin.conns.peer(self.conn, self.generation)
+        return self.admin.conns.peer(self.conn, self.reuse_count)
 
     def respond(self, code: int, response: bytes) -> None:
         admin, kind, client = self.admin, self.kind, self.client
         if kind in WAITING_KINDS:
-            admin.charges.remove((self.conn, self.generation), self)
+            admin.charges.remove((self.conn, self.reuse_count), self)
         admin.slow_log.on_native_call(
             kind, len(self.body), client, self.arrived_us, code, len(response)
         )
@@ -195,5 +201,5 @@ class NativeCall:
             took_us = monotonic_us() - self.arrived_us
             request_log.on_call(native_path(kind), Code(code).name, client, took_us)
         admin.conns.respond_to_request(
-            self.conn, self.generation, self.request_id, self.size, kind, code, response
+            self.conn, self.reuse_count, self.request_id, self.size, kind, code, response
         )

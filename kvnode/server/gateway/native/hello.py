@@ -16,7 +16,7 @@ from functools import partial
 from google.protobuf.message import DecodeError
 
 from kvnode import __version__
-from kvnode._core.shared.connection_errors import guarded
+from kvnode._core.shared.connection_errors import contain_errors
 from kvnode._core.shared.counters import QUARANTINE
 from kvnode.base.codes import USER_INVALID, USER_NOBODY, USER_OLD, Code, Kind
 from kvnode.base.connections.source_address import SocketAddress
@@ -36,15 +36,15 @@ CLIENT_NAME_CHARS_MAX = 64
 NO_SESSION = 0
 
 
-def close_after_bug(conns: NativeConnections, conn: int, generation: int) -> None:
-    conns.reject(conn, generation, Code.UNAVAILABLE, b"internal error, see the log of this member")
+def close_after_bug(conns: NativeConnections, conn: int, reuse_count: int) -> None:
+    conns.reject(conn, reuse_count, Code.UNAVAILABLE, b"internal error, see the log of this member")
 
 
-def guard_connection(
-    conns: NativeConnections, conn: int, generation: int, work: Callable[..., None]
+def contain_connection_errors(
+    conns: NativeConnections, conn: int, reuse_count: int, work: Callable[..., None]
 ) -> Callable[..., None]:
     """Return a callback that runs `work`, and closes the connection if that raises."""
-    return guarded(work, partial(close_after_bug, conns, conn, generation))
+    return contain_errors(work, partial(close_after_bug, conns, conn, reuse_count))
 
 
 @dataclass(eq=False)
@@ -65,7 +65,7 @@ class HelloExchange(Caller):
 
     conns: NativeConnections
     conn: int
-    generation: int
+    reuse_count: int
     member: LocalMember
     charges: WaitingRequests
     batch_bytes_max: int
@@ -76,13 +76,13 @@ class HelloExchange(Caller):
     token: str = field(init=False)
 
     def peer(self) -> SocketAddress:
-        return self.conns.peer(self.conn, self.generation)
+        return self.conns.peer(self.conn, self.reuse_count)
 
     def reject(self, code: int, detail: str = "") -> None:
-        self.conns.reject(self.conn, self.generation, code, detail.encode())
+        self.conns.reject(self.conn, self.reuse_count, code, detail.encode())
 
-    def guarded(self, step: Callable[..., None]) -> Callable[..., None]:
-        return guard_connection(self.conns, self.conn, self.generation, step)
+    def contain_errors(self, step: Callable[..., None]) -> Callable[..., None]:
+        return contain_connection_errors(self.conns, self.conn, self.reuse_count, step)
 
     def start(self, body: bytes) -> None:
         try:
@@ -91,7 +91,7 @@ class HelloExchange(Caller):
             self.reject(Code.MALFORMED, "the bytes after HELLO's header must be a kvnodepb.Hello")
             return
         name = hello.client_name.encode()
-        self.client = self.conns.on_hello(self.conn, self.generation, name)
+        self.client = self.conns.on_hello(self.conn, self.reuse_count, name)
         if not hello.version_min <= VERSION <= hello.version_max:
             self.reject(
                 Code.MALFORMED,
@@ -104,8 +104,8 @@ class HelloExchange(Caller):
             # The client can request the status. For anything else it must log in again later.
             self.find_session(USER_INVALID)
         else:
-            self.charges.add((self.conn, self.generation), self, len(body), self.on_disconnected)
-            self.member.wait_read_index(self.guarded(self.log_in))
+            self.charges.add((self.conn, self.reuse_count), self, len(body), self.on_disconnected)
+            self.member.wait_read_index(self.contain_errors(self.log_in))
 
     def log_in(self, code: int) -> None:
         """Identify the user after a read index. Without authentication, everyone is anonymous."""
@@ -116,7 +116,7 @@ class HelloExchange(Caller):
         if code:
             self.reject(code, "can't look up the user")
         elif not hello.token:
-            users.log_in(hello.user, hello.password, self, self.guarded(self.on_login))
+            users.log_in(hello.user, hello.password, self, self.contain_errors(self.on_login))
         elif user >= USER_OLD:  # the token is outdated or invalid, or its user is unknown
             self.reject(Code.INVALID_AUTH_TOKEN)
         else:
@@ -147,7 +147,9 @@ class HelloExchange(Caller):
             # The next steps need a leader. The client can try another member.
             self.reject(Code.NO_LEADER, SEES_NO_LEADER)
         elif hello.session:
-            member.wait_read_index(self.guarded(self.find_session_again))  # this member may lag
+            member.wait_read_index(
+                self.contain_errors(self.find_session_again)
+            )  # this member may lag
         else:
             self.open_session()
 
@@ -173,11 +175,11 @@ class HelloExchange(Caller):
         client_name = self.hello.client_name[:CLIENT_NAME_CHARS_MAX]
         body = kvnodepb.SessionOpen(session=session, client_name=client_name)
         self.member.requests.propose(
-            Kind.SESSION_OPEN, body.SerializeToString(), self.guarded(done), self.user
+            Kind.SESSION_OPEN, body.SerializeToString(), self.contain_errors(done), self.user
         )
 
     def accept(self, session: int) -> None:
-        self.charges.remove((self.conn, self.generation), self)
+        self.charges.remove((self.conn, self.reuse_count), self)
         config = self.member.context.config
         cluster = self.member.cluster
         credit = min(Limit.CREDIT_BYTES, config.gateway_budget.client)
@@ -197,5 +199,5 @@ class HelloExchange(Caller):
             token=self.token,
         ).SerializeToString()
         self.conns.accept_hello(
-            self.conn, self.generation, session, self.user, self.login, credit, body
+            self.conn, self.reuse_count, session, self.user, self.login, credit, body
         )

@@ -21,7 +21,7 @@ cdef enum ConnectionPhase:
 
 cdef cppclass ClientConnection:
     uint32_t number
-    uint32_t generation
+    uint32_t reuse_count
     uint32_t routing_id  # ZeroMQ's
     ConnectionPhase phase
     bint blocked  # the socket did not accept its responses; each turn retries
@@ -55,7 +55,7 @@ cdef inline bint in_use(const ClientConnection *conn) noexcept:
 
 cdef inline uint64_t key_of(const ClientConnection *conn) noexcept:
     """Returns a key that stays unique when the connection's number is reused."""
-    return <uint64_t> conn.generation << 32 | conn.number
+    return <uint64_t> conn.reuse_count << 32 | conn.number
 
 
 cdef inline int64_t event_cost(uint32_t size) noexcept:
@@ -88,7 +88,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef int add_event(self, tuple event) except -1
     cdef NativeSocket sender_of(self, zmq_msg *ident, zmq_msg *body)
     cdef ClientConnection *conn_of(self, NativeSocket socket) except NULL
-    cdef ClientConnection *find(self, uint32_t number, uint32_t generation) noexcept
+    cdef ClientConnection *find(self, uint32_t number, uint32_t reuse_count) noexcept
     cdef int64_t queued_bytes(self, ClientConnection *conn) noexcept
     cdef bint charge(self, ClientConnection *conn) noexcept
     cdef void set_charge(self, ClientConnection *conn, int64_t whole, int64_t queued) noexcept

@@ -191,24 +191,24 @@ cdef class NativeConnections(ResponseWriter):
         conn.account.is_ordered = True
         conn.user = USER_NOBODY
         conn.routing_id = routing_id
-        conn.generation += 1
+        conn.reuse_count += 1
         # This tells a rate limit to keep the writes of this connection in order.
         conn.account.client.pipeline = key_of(conn)
         conn.inflight = 0
         conn.held = 0
         conn.responses = 0
         self.by_routing_id[routing_id] = conn
-        socket.call_when_closed(partial(self._on_socket_closed, conn.number, conn.generation))
+        socket.call_when_closed(partial(self._on_socket_closed, conn.number, conn.reuse_count))
         return conn
 
-    cdef ClientConnection *find(self, uint32_t number, uint32_t generation) noexcept:
+    cdef ClientConnection *find(self, uint32_t number, uint32_t reuse_count) noexcept:
         cdef ClientConnection *conn = self.conns[number]
-        return conn if in_use(conn) and conn.generation == generation else NULL
+        return conn if in_use(conn) and conn.reuse_count == reuse_count else NULL
 
     # --- responses ------------------------------------------------------------------------------
 
     cdef bint alive(self, const RequestHandle *ref) noexcept:
-        return self.find(ref.conn, ref.generation) != NULL
+        return self.find(ref.conn, ref.reuse_count) != NULL
 
     cdef int64_t queued_bytes(self, ClientConnection *conn) noexcept:
         """Returns the bytes that libzmq holds for the client, or 0 if they are few."""
@@ -262,7 +262,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef int respond(
         self, const RequestHandle *ref, Code code, int state, const uint8_t *p, size_t n
     ) except -1:
-        cdef ClientConnection *conn = self.find(ref.conn, ref.generation)
+        cdef ClientConnection *conn = self.find(ref.conn, ref.reuse_count)
         if conn == NULL:
             return 0
         cdef int bits = RESPONSE_REPEATED if state == STATE_REPEATED else RESPONSE_EXECUTED
@@ -281,7 +281,7 @@ cdef class NativeConnections(ResponseWriter):
         return 0
 
     cdef int respond_whole(self, const RequestHandle *ref, kv_buf *body) except -1:
-        cdef ClientConnection *conn = self.find(ref.conn, ref.generation)
+        cdef ClientConnection *conn = self.find(ref.conn, ref.reuse_count)
         cdef size_t n = body.n
         if conn == NULL or n <= PIECE_BYTES:
             return ResponseWriter.respond_whole(self, ref, body)
@@ -305,7 +305,7 @@ cdef class NativeConnections(ResponseWriter):
     def respond_to_request(
         self,
         uint32_t number,
-        uint32_t generation,
+        uint32_t reuse_count,
         uint32_t request_id,
         uint32_t size,
         int kind,
@@ -315,7 +315,7 @@ cdef class NativeConnections(ResponseWriter):
         """Answers a request that `take_events` returned."""
         cdef RequestHandle ref = self.handle(
             conn=number,
-            generation=generation,
+            reuse_count=reuse_count,
             id=request_id,
             size=size,
             account=NODE_ACCOUNT,
@@ -484,9 +484,9 @@ cdef class NativeConnections(ResponseWriter):
 
     # --- connections ----------------------------------------------------------------------------
 
-    def on_hello(self, uint32_t number, uint32_t generation, bytes name not None) -> tuple:
+    def on_hello(self, uint32_t number, uint32_t reuse_count, bytes name not None) -> tuple:
         """Records and returns a client's identity, even if its HELLO will be rejected."""
-        cdef ClientConnection *conn = self.find(number, generation)
+        cdef ClientConnection *conn = self.find(number, reuse_count)
         if conn == NULL:
             return NO_CLIENT
         holder = self.holder_of[number]
@@ -494,23 +494,23 @@ cdef class NativeConnections(ResponseWriter):
         holder.set_name(name)
         holder.count_as_client(socket.peer, is_connection=True)
         holder.count_read()
-        socket.holder.end_if_idle = partial(self._end_if_idle, number, generation, socket)
+        socket.holder.end_if_idle = partial(self._end_if_idle, number, reuse_count, socket)
         return client_of(conn.account, USER_NOBODY)
 
-    def _end_if_idle(self, uint32_t number, uint32_t generation, NativeSocket socket) -> bool:
-        cdef ClientConnection *conn = self.find(number, generation)
+    def _end_if_idle(self, uint32_t number, uint32_t reuse_count, NativeSocket socket) -> bool:
+        cdef ClientConnection *conn = self.find(number, reuse_count)
         if conn != NULL and (conn.inflight or conn.streams or conn.active or conn.long_in.n):
             return False
         return socket.end_if_idle()
 
-    def _on_socket_closed(self, uint32_t number, uint32_t generation) -> None:
-        if self.find(number, generation) != NULL:
+    def _on_socket_closed(self, uint32_t number, uint32_t reuse_count) -> None:
+        if self.find(number, reuse_count) != NULL:
             self.drop(self.conns[number])
 
     def accept_hello(
         self,
         uint32_t number,
-        uint32_t generation,
+        uint32_t reuse_count,
         uint64_t session,
         uint32_t user,
         login,
@@ -519,7 +519,7 @@ cdef class NativeConnections(ResponseWriter):
     ) -> None:
         """Accepts a HELLO and sends HELLO_OK with `body`. `credit` limits the connection's
         unanswered requests, in bytes. It acts as `user` until `login`, if it has one, expires."""
-        cdef ClientConnection *conn = self.find(number, generation)
+        cdef ClientConnection *conn = self.find(number, reuse_count)
         if conn != NULL:
             conn.phase = ACCEPTED
             conn.session = session
@@ -531,9 +531,9 @@ cdef class NativeConnections(ResponseWriter):
             (<NativeSocket> self.socket_of[number]).on_hello_accepted()
             self.send_plain(conn, OP_HELLO_OK, body)
 
-    def reject(self, uint32_t number, uint32_t generation, Code code, bytes text) -> None:
+    def reject(self, uint32_t number, uint32_t reuse_count, Code code, bytes text) -> None:
         """Closes a connection with an ERROR message."""
-        cdef ClientConnection *conn = self.find(number, generation)
+        cdef ClientConnection *conn = self.find(number, reuse_count)
         if conn != NULL:
             self.fail(conn, code, text)
 
@@ -567,7 +567,7 @@ cdef class NativeConnections(ResponseWriter):
         self.set_charge(conn, whole=0, queued=0)
         cdef AccountHolder holder = self.holder_of[conn.number]
         if holder.added:  # Python may still handle some of its requests
-            self.add_event(("closed", conn.number, conn.generation))
+            self.add_event(("closed", conn.number, conn.reuse_count))
         cdef NativeSocket socket = self.socket_of[conn.number]
         socket.count_pieces(0, 0)
         socket.holder.message_done()
@@ -588,16 +588,16 @@ cdef class NativeConnections(ResponseWriter):
             self.socket_of[conn.number].end()
         self.drop(conn)
 
-    def is_open(self, uint32_t number, uint32_t generation) -> bool:
+    def is_open(self, uint32_t number, uint32_t reuse_count) -> bool:
         """Returns whether this connection can still get responses."""
-        return self.find(number, generation) != NULL
+        return self.find(number, reuse_count) != NULL
 
-    def add_charge(self, uint32_t number, uint32_t generation, int64_t n) -> bool:
+    def add_charge(self, uint32_t number, uint32_t reuse_count, int64_t n) -> bool:
         """Charges n bytes that Python holds for a connection, or refunds them if n is negative.
 
         Returns whether the connection is open and within its limit.
         """
-        cdef ClientConnection *conn = self.find(number, generation)
+        cdef ClientConnection *conn = self.find(number, reuse_count)
         if conn == NULL:
             return False
         self.holder_of[number].add(n)
@@ -607,9 +607,9 @@ cdef class NativeConnections(ResponseWriter):
         """Returns the address of an open connection for the server log."""
         return self.holder_of[number].remote
 
-    def peer(self, uint32_t number, uint32_t generation):
+    def peer(self, uint32_t number, uint32_t reuse_count):
         """Returns the client's address, or None if the connection is closed."""
-        return self.socket_of[number].peer if self.is_open(number, generation) else None
+        return self.socket_of[number].peer if self.is_open(number, reuse_count) else None
 
     def evict(self, uint32_t number) -> None:
         """Disconnects a client, because the gateway is out of memory."""

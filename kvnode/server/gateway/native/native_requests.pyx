@@ -90,7 +90,7 @@ from kvnode._core.shared.refusals import NO_MEMORY
 
 cdef enum:
     WORK_MESSAGE = 64  # besides the work for its requests
-    BACKLOG_WORK_MIN = 1024  # the least share of a backlog, however many there are
+    SOCKET_WORK_MIN = 1024  # the least share of a backlog, however many there are
     HELD_BYTES = 1024  # the cost of a request that waits for a rate limit, besides its bytes
     CHECK_ITEMS = 1024  # memory is checked after this many items of a message
     RECEIVING_US = 100000  # the shortest time between two RECEIVING messages
@@ -160,7 +160,7 @@ cdef class NativeRequests:
         NativeStreams streams
         uint64_t max_request_bytes
         object leader, is_moving
-        dict backlogs  # as keys, the NativeSockets that have one; the first is next
+        dict ready_sockets  # as keys, the NativeSockets that have one; the first is next
         object held_reads  # the HeldRequests that can be cancelled, by (key_of, id)
 
     def __cinit__(
@@ -179,7 +179,7 @@ cdef class NativeRequests:
         self.max_request_bytes = max_request_bytes
         self.leader = leader
         self.is_moving = is_moving
-        self.backlogs = {}
+        self.ready_sockets = {}
         self.held_reads = WeakValueDictionary()
 
     cdef bint should_wait(self, int64_t size) except -1:
@@ -203,7 +203,7 @@ cdef class NativeRequests:
         ZeroMQ's descriptor signals new input only once, and a send can consume that signal. So the
         socket must be read again after each send, even if it was empty before.
         """
-        if self.backlogs or self.conns.sockets.due:
+        if self.ready_sockets or self.conns.sockets.due:
             return True
         return self.sends_when_drained != self.conns.sends
 
@@ -218,7 +218,7 @@ cdef class NativeRequests:
         for conn in connections.conns:
             if conn.phase == ACCEPTED:
                 socket = connections.socket_of[conn.number]
-                size = conn.inflight + conn.long_in.n + socket.backlog_bytes
+                size = conn.inflight + conn.long_in.n + socket.unhandled_bytes
                 # Nobody knows how much a client has sent whose connection is not read.
                 if self.should_wait(COSTLY_BYTES if socket.is_waiting() else size):
                     connections.send_plain(conn, OP_RECEIVING, b"")
@@ -233,7 +233,7 @@ cdef class NativeRequests:
         cdef zmq_msg ident, body
         connections.start_reading(now_us)
         self.sends_when_drained = connections.sends
-        cdef int count = self.serve_backlogs() if may_handle and self.backlogs else 0
+        cdef int count = self.serve_ready_sockets() if may_handle and self.ready_sockets else 0
         cdef uint64_t until = work_done() + QUEUE_WORK if may_handle else 0
         connections.zmq.init(&ident)
         connections.zmq.init(&body)
@@ -270,7 +270,7 @@ cdef class NativeRequests:
             return 1
         cdef const uint8_t *p = <const uint8_t *> connections.zmq.data(frame)
         # A message must not overtake the backlog of its socket.
-        if len(socket.backlog) or work_done() >= until:
+        if len(socket.unhandled) or work_done() >= until:
             self.postpone(socket, p[:size])
             return 0
         if (rest := self.handle(socket, p, size, work_done() + QUEUE_WORK)) is not None:
@@ -290,28 +290,28 @@ cdef class NativeRequests:
         )
 
     cdef int postpone(self, NativeSocket socket, message) except -1:
-        self.backlogs[socket] = None
-        return socket.push_backlog(message)
+        self.ready_sockets[socket] = None
+        return socket.push_unhandled(message)
 
-    cdef int serve_backlogs(self) except -1:
+    cdef int serve_ready_sockets(self) except -1:
         """Gives equal shares of QUEUE_WORK to the next backlogs. Returns how many it has served."""
-        cdef uint64_t share = max(QUEUE_WORK // len(self.backlogs), BACKLOG_WORK_MIN)
+        cdef uint64_t share = max(QUEUE_WORK // len(self.ready_sockets), SOCKET_WORK_MIN)
         cdef uint64_t until = work_done() + QUEUE_WORK
         cdef int count = 0
         cdef NativeSocket socket
-        while self.backlogs and work_done() < until:
-            socket = next(iter(self.backlogs))
-            del self.backlogs[socket]
-            self.serve_backlog(socket, min(work_done() + share, until))
-            if socket.backlog:
-                self.backlogs[socket] = None
+        while self.ready_sockets and work_done() < until:
+            socket = next(iter(self.ready_sockets))
+            del self.ready_sockets[socket]
+            self.serve_unhandled(socket, min(work_done() + share, until))
+            if socket.unhandled:
+                self.ready_sockets[socket] = None
             count += 1
         return count
 
-    cdef int serve_backlog(self, NativeSocket socket, uint64_t until) except -1:
+    cdef int serve_unhandled(self, NativeSocket socket, uint64_t until) except -1:
         cdef RemainingItems rest
-        while socket.backlog and work_done() < until:
-            message = socket.backlog[0]
+        while socket.unhandled and work_done() < until:
+            message = socket.unhandled[0]
             if type(message) is bytes:
                 rest = self.handle(socket, <bytes> message, len(message), until)
             else:
@@ -373,7 +373,7 @@ cdef class NativeRequests:
             connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
         elif header.opcode == OP_HELLO:
             count_work(WORK_PYTHON)
-            connections.add_event(("hello", conn.number, conn.generation, p[:n]))
+            connections.add_event(("hello", conn.number, conn.reuse_count, p[:n]))
         elif header.opcode == OP_PROOF:
             # Under CURVE, only the holder of the server's key could read the client's routing id.
             socket = <NativeSocket> connections.socket_of[conn.number]
@@ -414,7 +414,7 @@ cdef class NativeRequests:
             self.take_held(conn, held)
             self.conns.refuse(&held.ref, CODE_CANCELLED)
         elif not self.streams.cancel(conn, id):
-            self.dispatcher.reads.longs.cancel(self.conns.number, conn.number, conn.generation, id)
+            self.dispatcher.reads.longs.cancel(self.conns.number, conn.number, conn.reuse_count, id)
         return 0
 
     cdef bint add_piece(
@@ -542,7 +542,7 @@ cdef class NativeRequests:
     ) except -1:
         cdef RequestHandle ref = self.conns.handle(
             conn=conn.number,
-            generation=conn.generation,
+            reuse_count=conn.reuse_count,
             id=item.id,
             size=item.size + ITEM_BYTES,
             account=conn.account.number,
@@ -592,13 +592,13 @@ cdef class NativeRequests:
 
     def refuse_held(self, HeldRequest held not None) -> None:
         """Refuses a request that `is_wanted`, but has reached its deadline."""
-        cdef ClientConnection *conn = self.conns.find(held.ref.conn, held.ref.generation)
+        cdef ClientConnection *conn = self.conns.find(held.ref.conn, held.ref.reuse_count)
         cdef bytes body = self.take_held(conn, held)
         self.refuse(&held.ref, body, CODE_RATE_LIMITED)
 
     def resume_held(self, HeldRequest held not None) -> None:
         """Starts a request that `is_wanted`."""
-        cdef ClientConnection *conn = self.conns.find(held.ref.conn, held.ref.generation)
+        cdef ClientConnection *conn = self.conns.find(held.ref.conn, held.ref.reuse_count)
         cdef bytes body = self.take_held(conn, held)
         held.ref.arrived_us = meter_now_ns() // 1000  # the wait is not the node's slowness
         self.start_item(conn, &held.ref, &held.item, &held.position, body)
@@ -654,7 +654,7 @@ cdef class NativeRequests:
             (
                 "request",
                 conn.number,
-                conn.generation,
+                conn.reuse_count,
                 ref.id,
                 ref.size,
                 item.kind,

@@ -53,8 +53,8 @@ cdef class NativeSocket:
     cdef int64_t buffers  # at most so many of libzmq's read buffers contain those frames
     cdef int64_t heartbeats  # unanswered ones
 
-    cdef object backlog  # a deque of the delivered messages that have not been handled
-    cdef int64_t backlog_bytes
+    cdef object unhandled  # a deque of the delivered messages that have not been handled
+    cdef int64_t unhandled_bytes
     cdef int64_t joined_bytes  # of the message that arrives in pieces
     cdef int64_t missing_bytes  # of that message, or 0 unless it is large
 
@@ -70,7 +70,7 @@ cdef class NativeSocket:
     cdef int pass_flood(self, int64_t heartbeats) except -1
     cdef int recount(self) except -1
     cdef int on_delivered(self, size_t size) except -1
-    cdef int push_backlog(self, message) except -1
+    cdef int push_unhandled(self, message) except -1
     cdef int replace_first(self, rest) except -1
     cdef int count_pieces(self, int64_t joined_bytes, int64_t size) except -1
     cdef int on_handled(self) except -1
@@ -87,7 +87,7 @@ cdef class NativeSocket:
     cdef inline bint is_waiting(self) noexcept:
         return self.wait == FOR_GATEWAY or self.wait == FOR_MEMORY
     cdef inline bint has_waiting_input(self) noexcept:
-        return self.is_waiting() or len(self.backlog) > 0
+        return self.is_waiting() or len(self.unhandled) > 0
     cdef inline int64_t queued_bytes(self) noexcept:
         return self.sent_bytes - self.output.message_bytes
     cdef inline void count_sent(self, size_t size) noexcept:

@@ -5,7 +5,7 @@ libzmq trusts parts of its input, and buffers it without a limit in bytes. So th
 the connections itself, and connects each to the ROUTER through a Unix socket. It passes on only
 whole frames, which it has checked (net/zmtp) and charged to the client's account:
 
-    client --TCP--> `unread` --Unix socket--> libzmq --ROUTER--> `backlog`
+    client --TCP--> `unread` --Unix socket--> libzmq --ROUTER--> `unhandled`
 
 A frame is *undelivered* while libzmq has it. `native_requests` empties the ROUTER in every turn,
 and leaves in a socket's *backlog* the messages for which it has no time. A client is *ahead* while
@@ -92,7 +92,7 @@ cdef class NativeSocket:
         self.input = ClientFrames(table.encrypted, message_bytes_max=credit + MIB)
         self.output = RouterFrames(table.encrypted)
         self.unread = bytearray()
-        self.backlog = deque()
+        self.unhandled = deque()
 
     # --- asyncio's protocol -----------------------------------------------------------------------
 
@@ -217,8 +217,8 @@ cdef class NativeSocket:
 
         The pieces of an admitted message count as one.
         """
-        cdef int64_t size = self.frame_bytes + self.backlog_bytes
-        cdef int64_t frames = self.frames + len(self.backlog)
+        cdef int64_t size = self.frame_bytes + self.unhandled_bytes
+        cdef int64_t frames = self.frames + len(self.unhandled)
         if frames == 0 or self.is_after_heartbeat:  # invariant 3
             return False
         if frames >= AHEAD_FRAMES or size >= AHEAD_BYTES:
@@ -263,9 +263,9 @@ cdef class NativeSocket:
             len(self.unread)
             + METADATA_FACTOR * self.metadata_bytes
             + self.frame_bytes
-            + FRAME_BYTES * (self.frames + len(self.backlog))
+            + FRAME_BYTES * (self.frames + len(self.unhandled))
             + BUFFER_BYTES * (self.buffers + (self.heartbeats if self.table.encrypted else 0))
-            + self.backlog_bytes
+            + self.unhandled_bytes
             + self.joined_bytes
             + self.orphaned_bytes
         )
@@ -282,19 +282,19 @@ cdef class NativeSocket:
         self.stalled_sweeps = 0
         return self.on_handled()
 
-    cdef int push_backlog(self, message) except -1:
+    cdef int push_unhandled(self, message) except -1:
         """Adds a message to the backlog. It may be any object with a length."""
-        self.backlog.append(message)
-        self.backlog_bytes += len(message)
+        self.unhandled.append(message)
+        self.unhandled_bytes += len(message)
         return self.recount()
 
     cdef int replace_first(self, rest) except -1:
         """Replaces the backlog's first message by its rest, or removes it if that is None."""
-        if self.backlog:  # `end` may have removed all
-            self.backlog_bytes -= len(self.backlog.popleft())
+        if self.unhandled:  # `end` may have removed all
+            self.unhandled_bytes -= len(self.unhandled.popleft())
             if rest is not None:
-                self.backlog.appendleft(rest)
-                self.backlog_bytes += len(rest)
+                self.unhandled.appendleft(rest)
+                self.unhandled_bytes += len(rest)
         return self.on_handled()
 
     cdef int count_pieces(self, int64_t joined_bytes, int64_t size) except -1:
@@ -369,7 +369,7 @@ cdef class NativeSocket:
         self.state = CLOSED
         del self.table.by_name[self.name]
         self.table.by_routing_id.pop(self.routing_id, None)
-        self.backlog.clear()
+        self.unhandled.clear()
         self.holder.close()
         if self.on_closed is not None:
             self.on_closed()
@@ -392,7 +392,7 @@ cdef class NativeSocket:
 
     def end_if_idle(self) -> bool:
         """Gives way to a new connection, unless input is on its way. Returns whether it did."""
-        if self.unread or self.frames or self.backlog or self.state != OPEN:
+        if self.unread or self.frames or self.unhandled or self.state != OPEN:
             return False
         self.end()
         return True
@@ -405,8 +405,8 @@ cdef class NativeSocket:
     cpdef int end(self) except -1:
         """Disconnects the client, and ignores the messages that it has left."""
         self.ended = True
-        self.backlog.clear()
-        self.backlog_bytes = 0
+        self.unhandled.clear()
+        self.unhandled_bytes = 0
         self.close()
         return self.recount()
 

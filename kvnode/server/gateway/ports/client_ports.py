@@ -10,7 +10,7 @@ from functools import partial
 from math import ceil
 
 from kvnode._core.shared import meters
-from kvnode.server.gateway.admission.memory_guard import MemoryGuard, ProcessMemory
+from kvnode.server.gateway.admission.memory_monitor import MemoryMonitor, ProcessMemory
 from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.gateway.http.site import HttpSite
 from kvnode.server.gateway.member.local_member import LocalMember
@@ -139,12 +139,12 @@ class ClientPorts:
 
     def run(self) -> None:
         """Start the timers and the metrics port. Clients are read once the gateway is serving."""
-        guard = MemoryGuard(
+        monitor = MemoryMonitor(
             self.paths.accounts,
             request_turn=self.turns.soon,
             memory=ProcessMemory(spare=self.paths.accounts.budget.slack),
         )
-        guard.run(self.turns.loop)
+        monitor.run(self.turns.loop)
         self.turns.every(FLUSH_SECONDS, self._flush_logs)
         if self.listener.certificates is not None:
             self.turns.start_task(partial(self.listener.watch_files, self.listener.certificates))

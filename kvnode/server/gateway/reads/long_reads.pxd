@@ -74,7 +74,7 @@ cdef class LongReads:
     cdef int start_stream(self, ReadStart start, RangeReader reader) except -1
     cdef int start_txn(self, ReadStart start, RangeReader reader) except -1
     cdef int cancel(
-        self, uint32_t writer, uint32_t conn, uint32_t generation, uint32_t id
+        self, uint32_t writer, uint32_t conn, uint32_t reuse_count, uint32_t id
     ) except -1
 
     cdef int insert(self, size_t index, LongRead *read) except -1
@@ -82,9 +82,9 @@ cdef class LongReads:
     cdef LongRead *new_read(self, ReadStart start) except NULL
     cdef bint sorts_take_turns(self) noexcept
     cdef uint64_t first_work(self, bint may_sort) noexcept
-    cdef bint claim_sort(self, LongRead *read) noexcept
+    cdef bint reserve_sort(self, LongRead *read) noexcept
     cdef void release_sort(self, LongRead *read) noexcept
-    cdef bint claim_space(self, ResponseWriter writer, LongRead *read) noexcept
+    cdef bint reserve_response_space(self, ResponseWriter writer, LongRead *read) noexcept
     cdef bint has_space(self, ResponseWriter writer, LongRead *read) noexcept
     cdef void charge_whole(self, LongRead *read, int64_t size) noexcept
     cdef void charge(self, LongRead *read) noexcept

@@ -86,7 +86,7 @@ from kvnode._core.txn.read_only_txn cimport (
 )
 from kvnode.server.gateway.admission.memory_accounts cimport (
     GO,
-    NARROW_ROOM,
+    REDUCED_ROOM,
     RANGE_STREAM,
     REFUSE,
     SMALL,
@@ -175,7 +175,7 @@ cdef Status send_step(
     """Runs a step of the second pass. Returns STATUS_OK when the message is complete."""
     if read.mode == LONG_WHOLE:
         return write_step(reader, read, &read.out, STEP_BYTES)
-    cdef int64_t room = max(calls.request_space(call_of(&read.ref)), <int64_t> NARROW_ROOM)
+    cdef int64_t room = max(calls.request_space(call_of(&read.ref)), <int64_t> REDUCED_ROOM)
     cdef size_t bytes_max = min(room, <int64_t> STEP_BYTES)
     cdef kv_buf *out = calls.begin_message(call_of(&read.ref))
     cdef size_t base = out.n
@@ -400,10 +400,10 @@ cdef class LongReads:
             if not writer.alive(&read.ref):
                 self.note_end(read, CODE_CANCELLED, meter_now_ns())
                 self.drop(self.pop(at))
-            elif not self.claim_space(writer, read):
+            elif not self.reserve_response_space(writer, read):
                 self.release_sort(read)
                 at += 1
-            elif not self.claim_sort(read):
+            elif not self.reserve_sort(read):
                 sorts_wait = True
                 at += 1
             else:
@@ -430,7 +430,7 @@ cdef class LongReads:
         """
         return SHORT_STEP_WORK if may_sort and self.sorts_take_turns() else <int> STEP_WORK
 
-    cdef bint claim_sort(self, LongRead *read) noexcept:
+    cdef bint reserve_sort(self, LongRead *read) noexcept:
         """Returns False if the read must wait for another sort. It may become the `sorter`."""
         if not is_sorting(read):
             self.release_sort(read)
@@ -443,7 +443,7 @@ cdef class LongReads:
         if self.sorter == read:
             self.sorter = NULL
 
-    cdef bint claim_space(self, ResponseWriter writer, LongRead *read) noexcept:
+    cdef bint reserve_response_space(self, ResponseWriter writer, LongRead *read) noexcept:
         """Returns whether there is space for another step. If not, the read stops running."""
         if read.is_admitted:
             return True
@@ -517,7 +517,7 @@ cdef class LongReads:
                 if self.start_message(writer.calls, read):
                     return True
             # The second pass sends that message, as far as the client has room for it.
-            if not self.claim_space(writer, read):
+            if not self.reserve_response_space(writer, read):
                 break
             rc = send_step(writer.calls, reader, read)
             if rc == STATUS_PAUSED:
@@ -549,7 +549,7 @@ cdef class LongReads:
                 return True
             if read.mode == LONG_CHUNKED:
                 writer.calls.begin_long(call_of(&read.ref), read.unsent_bytes)
-            if not self.claim_space(writer, read):
+            if not self.reserve_response_space(writer, read):
                 return False
         if read.mode == LONG_CHUNKED:
             out = writer.calls.begin_message(call_of(&read.ref))
@@ -632,7 +632,7 @@ cdef class LongReads:
             self.end(read, code)
 
     cdef int cancel(
-        self, uint32_t writer, uint32_t conn, uint32_t generation, uint32_t id
+        self, uint32_t writer, uint32_t conn, uint32_t reuse_count, uint32_t id
     ) except -1:
         """Ends a read at its client's request."""
         cdef size_t i
@@ -643,7 +643,7 @@ cdef class LongReads:
             if (
                 read.ref.id == id
                 and read.ref.conn == conn
-                and read.ref.generation == generation
+                and read.ref.reuse_count == reuse_count
                 and read.ref.writer == writer
             ):
                 return self.end(self.pop(i), CODE_CANCELLED)
@@ -668,7 +668,7 @@ cdef class LongReads:
 
     cdef int note_end(self, LongRead *read, Code code, uint64_t now_ns) except -1:
         """Reports a read that has ended to the logs."""
-        if self.writers.slow.claim_report(&read.ref, code, now_ns):
+        if self.writers.slow.try_take_report(&read.ref, code, now_ns):
             self.writers.slow.note(
                 &read.ref,
                 KIND_TXN if read.is_txn else KIND_RANGE,

@@ -217,7 +217,7 @@ cdef class ReadQueue:
         cdef RequestHandle ref = item.ref
         if not self.writers.of(&ref).alive(&ref):
             ref.account = NODE_ACCOUNT  # its own account may belong to another client by now
-        if not self.writers.slow.claim_room(&ref, code, self.started_ns):
+        if not self.writers.slow.try_take_lines(&ref, code, self.started_ns):
             return 0
         return self.writers.slow.note(
             &ref,

@@ -5,7 +5,7 @@ limit. An answer such as "lease not found" is not a refusal.
 
 A client in a retry loop can be refused thousands of times a second, and must not flood the server
 log. So the number of lines is limited in each *period* of PERIOD_FLUSHES seconds. A request first
-has to `claim` a line, so that no work goes into describing one that gets none.
+has to `try_take_line` a line, so that no work goes into describing one that gets none.
 
 Invariants:
   1. A period has at most REFUSALS_MAX lines for refusals. Half of them are kept for each client's
@@ -87,10 +87,10 @@ class RequestLog:
         self._debug_lines_left = DEBUG_LINES_MAX
         self._flushes = 0
 
-    def claim(self, outcome: str, client: ClientIdentity) -> bool:
+    def try_take_line(self, outcome: str, client: ClientIdentity) -> bool:
         """Returns whether a request gets a line. If so, the caller must add it."""
         if outcome in REFUSALS:
-            return self._claim_refusal(client)
+            return self._try_take_refusal(client)
         if not self.wants_all:
             return False
         if not self._debug_lines_left:
@@ -99,7 +99,7 @@ class RequestLog:
         self._debug_lines_left -= 1
         return True
 
-    def _claim_refusal(self, client: ClientIdentity) -> bool:
+    def _try_take_refusal(self, client: ClientIdentity) -> bool:
         """Takes a line of this period. The second half is only for clients that have none yet."""
         user, author, address, _ = client
         source = user, author, address.rpartition(b":")[0]  # ignores the port and the name
@@ -121,7 +121,7 @@ class RequestLog:
         response_bytes: int = 0,
         took_us: int = 0,
     ) -> None:
-        """Adds the line that `claim` has allowed."""
+        """Adds the line that `try_take_line` has allowed."""
         details = key_fields(kind, body)
         if details:  # the size of another request could reveal the length of a password
             details |= {"request-bytes": len(body), "response-bytes": response_bytes}
@@ -129,7 +129,7 @@ class RequestLog:
 
     def on_call(self, path: str, outcome: str, client: ClientIdentity, took_us: int) -> None:
         """Notes the end of a call, without its request."""
-        if self.claim(outcome, client):
+        if self.try_take_line(outcome, client):
             self._add(path, outcome, client, took_us, {})
 
     def on_failed_login(
@@ -137,7 +137,7 @@ class RequestLog:
     ) -> None:
         """`user` is 0 for an unknown name. That is not logged: it may be a misplaced password."""
         client = user, author_of(peer), address_of(peer).encode(), client_name
-        if self._claim_refusal(client):
+        if self._try_take_refusal(client):
             head: LogFields = {"method": Kind.AUTHENTICATE.request.rpc, "code": code.name}
             details: LogFields = {} if user else {"reason": "no such user"}
             self._lines.append(_Line(logging.WARNING, head, client, details))

@@ -16,7 +16,7 @@ from kvnode.server.gateway.responses.slow_requests cimport SlowRequests
 
 cdef inline CallHandle call_of(const RequestHandle *ref) noexcept:
     """Returns the stream of a gRPC request."""
-    return CallHandle(ref.conn, ref.generation)
+    return CallHandle(ref.conn, ref.reuse_count)
 
 
 cdef class ResponseWriter:
@@ -27,7 +27,7 @@ cdef class ResponseWriter:
     cdef inline RequestHandle handle(
         self,
         uint32_t conn,
-        uint32_t generation,
+        uint32_t reuse_count,
         uint32_t id,
         uint32_t size,
         uint32_t account,
@@ -39,7 +39,7 @@ cdef class ResponseWriter:
             wait_reason=NO_WAIT,
             account=account,
             conn=conn,
-            generation=generation,
+            reuse_count=reuse_count,
             id=id,
             size=size,
             expected=0,
@@ -50,7 +50,7 @@ cdef class ResponseWriter:
 
     # Returns the handle of a request that has no connection, and that no client is charged for.
     cdef inline RequestHandle local_handle(self, uint32_t id, uint32_t user) noexcept:
-        return self.handle(conn=0, generation=0, id=id, size=0, account=NODE_ACCOUNT, user=user)
+        return self.handle(conn=0, reuse_count=0, id=id, size=0, account=NODE_ACCOUNT, user=user)
 
     cdef void on_added(self, uint32_t number, MemoryAccounts accounts) noexcept
     cdef bint alive(self, const RequestHandle *ref) noexcept

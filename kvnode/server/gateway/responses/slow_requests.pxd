@@ -34,12 +34,12 @@ cdef class SlowRequests:
 
     # Returns whether to call `note` for a request that is answered at `now_ns`. A request that
     # finds no room is counted as missed.
-    cdef inline bint claim_report(
+    cdef inline bint try_take_report(
         self, const RequestHandle *ref, Code code, uint64_t now_ns
     ) except -1:
-        return self.may_report(ref, code, now_ns) and self.claim_room(ref, code, now_ns)
+        return self.may_report(ref, code, now_ns) and self.try_take_lines(ref, code, now_ns)
 
-    cdef bint claim_room(self, const RequestHandle *ref, Code code, uint64_t now_ns) except -1
+    cdef bint try_take_lines(self, const RequestHandle *ref, Code code, uint64_t now_ns) except -1
     cdef int note_refusal(
         self, const RequestHandle *ref, int kind, kv_slice body, Code code
     ) except -1

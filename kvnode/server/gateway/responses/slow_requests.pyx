@@ -4,7 +4,7 @@
 Each request is offered here when it is answered. The same calls feed the request log
 (`admission.request_reports`).
 
-A caller first asks `claim_report` whether either log wants the request. If so, it calls `note`
+A caller first asks `try_take_report` whether either log wants the request. If so, it calls `note`
 before it offers another request, because this object remembers only the last answer.
 
 When a disk stalls, all requests are slow, and a line for each would flood the server log. So the
@@ -111,13 +111,13 @@ cdef class SlowRequests:
         self.threshold_ns = min(threshold_us, INT64_MAX // 1000) * 1000
         self.report = report
 
-    cdef bint claim_room(self, const RequestHandle *ref, Code code, uint64_t now_ns) except -1:
+    cdef bint try_take_lines(self, const RequestHandle *ref, Code code, uint64_t now_ns) except -1:
         self.for_slow_log = self.is_slow(ref, now_ns)
         if self.for_slow_log and self.room == 0:
             self.for_slow_log = False
             self.missed += 1
         cdef bint failed = code != CODE_OK
-        self.for_request_log = self.reports.may_want(failed) and self.reports.log.claim(
+        self.for_request_log = self.reports.may_want(failed) and self.reports.log.try_take_line(
             codes.Code(code).name, client_of(self.accounts.of(ref), ref.user)
         )
         return self.for_slow_log or self.for_request_log

@@ -227,7 +227,7 @@ cdef class WatchCalls(MethodHandler):
         if not self.hub.streams.count(call.number):
             return NULL
         cdef WatchStream *stream = self.hub.streams[call.number]
-        return stream if stream.call.generation == call.generation else NULL
+        return stream if stream.call.reuse_count == call.reuse_count else NULL
 
     cdef int mark_ready(self, WatchStream *stream) except -1:
         if not stream.ready:

@@ -871,7 +871,7 @@ cdef class WatchHub:
             return 0
         for part in response.parts:
             self.encode_head(watcher.id, part.revision, part.fragment)
-            self.calls.send_tail(watcher.stream.call, self.header.p, self.header.n, part.events)
+            self.calls.send_shared(watcher.stream.call, self.header.p, self.header.n, part.events)
             sent_bytes += part.events.n
         if watcher.flags & W_REPLAY:
             self.calls.count_replay(watcher.stream.call, size=sent_bytes, work=0)

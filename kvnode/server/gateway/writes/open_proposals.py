@@ -154,7 +154,7 @@ class OpenProposals:
             # A full gateway reads no clients. So while this proposal expired, more writes have
             # waited in the sockets, and their callers may have given up too. Count them as that
             # old. With new deadlines, each batch of them would fill the memory for another timeout.
-            self.proposer.deadlines.expect_backlog(age=self.cluster.timeout)
+            self.proposer.deadlines.expect_old_input(age=self.cluster.timeout)
         self.proposer.open_writes.refuse(proposal.batch, code)
         self.turns.soon()
 

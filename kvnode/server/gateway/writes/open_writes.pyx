@@ -324,7 +324,7 @@ cdef class OpenWrites:
         self, GroupSlot *slot, uint32_t item, Code code, size_t size, uint64_t now_ns
     ) except -1:
         cdef const RequestHandle *ref = requests_of(slot) + item
-        if not slot.counted_as_failed and self.writers.slow.claim_report(ref, code, now_ns):
+        if not slot.counted_as_failed and self.writers.slow.try_take_report(ref, code, now_ns):
             self.note_end(slot, item, code, size)
         return 0
 

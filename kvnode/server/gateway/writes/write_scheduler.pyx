@@ -237,7 +237,7 @@ cdef class WriteScheduler:
         if write.scans:
             if self.scans_wait:
                 return WAIT_RANGE_SCANS
-            if not self.shares.claim_scans(self.proposer.open_scans(), write.scans):
+            if not self.shares.reserve_scans(self.proposer.open_scans(), write.scans):
                 return WAIT_RANGE_SCANS
         return NO_WAIT
 
@@ -265,26 +265,28 @@ cdef class WriteScheduler:
 
         The clients that have waited longest go first. Returns whether another turn is needed.
         """
-        cdef vector[Account *] backlogged
+        cdef vector[Account *] waiting_accounts
         cdef vector[Refusal] refusals
         cdef int i
         cdef bint progressed = False
         cdef uint64_t until = work_clock() + QUEUE_WORK
         # `record_wait` sets `scans_wait` and `held_clients` again for the writes that still wait.
         self.scans_wait = False
-        self.accounts.start_turn(backlogged)
+        self.accounts.start_turn(waiting_accounts)
         self.window_sharers = self.held_clients
         self.held_clients = 0
         for i in range(2):  # reads go first in every other turn, or one side could use all work
             if (self.accounts.turn + i) % 2:
-                stable_sort(backlogged.begin(), backlogged.end(), &has_waited_longer)
-                for account in backlogged:
+                stable_sort(waiting_accounts.begin(), waiting_accounts.end(), &has_waited_longer)
+                for account in waiting_accounts:
                     progressed |= self.release_client(account, READS, until, refusals)
             else:
-                stable_sort(backlogged.begin(), backlogged.end(), &has_waited_longer_to_write)
-                for account in backlogged:
+                stable_sort(
+                    waiting_accounts.begin(), waiting_accounts.end(), &has_waited_longer_to_write
+                )
+                for account in waiting_accounts:
                     progressed |= self.release_writes(account, until, refusals)
-        for account in backlogged:
+        for account in waiting_accounts:
             self.accounts.put_back(account)
         for refusal in refusals:  # last, because a response may close its client's account
             self.writers.of(&refusal.ref).refuse(&refusal.ref, refusal.code)
@@ -294,11 +296,11 @@ cdef class WriteScheduler:
     @property
     def waits_for_other_gateways(self) -> bool:
         """Whether the caller must poll `release_waiting`, because no result will start a turn."""
-        return self.shares.ticket != 0
+        return self.shares.position != 0
 
     cpdef publish_share(self):
         """Tells the other gateways about the open writes. Call it at least once a second."""
-        cdef bint is_waiting = self.shares.ticket != 0 and self.has_write_waiting_for_scans()
+        cdef bint is_waiting = self.shares.position != 0 and self.has_write_waiting_for_scans()
         self.shares.publish(self.proposer.open_bytes(), self.proposer.open_scans(), is_waiting)
 
     cdef bint has_write_waiting_for_scans(self) noexcept:
@@ -308,7 +310,7 @@ cdef class WriteScheduler:
         """
         cdef const WaitingRequest *first
         cdef int queue
-        for account in self.accounts.backlogged:
+        for account in self.accounts.waiting_accounts:
             for queue in range(<int> PLAIN_WRITES, <int> QUEUES):
                 if account.waiting[queue].empty():
                     continue

@@ -38,7 +38,8 @@ from kvnode.server.gateway.context.deadlines import STANDSTILL_SECONDS
 cdef enum:
     VALID_UNTIL = 0
     OPEN_BYTES = 1
-    CLAIM = 2  # ticket << SCAN_BITS | scans; these are open if the ticket is 0, or else reserved
+    # position << SCAN_BITS | scans. The scans are open if the position is 0, or else reserved.
+    RESERVATION = 2
     LAST_RESULT_AT = 3
 
 cdef enum:
@@ -89,10 +90,12 @@ cdef class WriteShares:
         self.counters.store(self.own + OPEN_BYTES, open_bytes)
         self.counters.store(self.own + LAST_RESULT_AT, to_ms(self.deadlines.last_result_at))
         if not is_waiting:
-            self.ticket = 0
-            self.store_claim(0, open_scans)
+            self.position = 0
+            self.store_reservation(0, open_scans)
             return 0
-        self.store_claim(self.ticket, self.counters.load(self.own + CLAIM) & SCAN_MASK)
+        self.store_reservation(
+            self.position, self.counters.load(self.own + RESERVATION) & SCAN_MASK
+        )
         # Results extend the deadlines of waiting writes (deadlines.pyx). A queued gateway may get
         # no results itself, so it uses those of the gateways that it waits for.
         cdef double result_at
@@ -115,49 +118,51 @@ cdef class WriteShares:
             sharers += open_bytes != 0
         return max(unused, window // sharers)
 
-    cdef bint claim_scans(self, int open_scans, int scans) noexcept:
+    cdef bint reserve_scans(self, int open_scans, int scans) noexcept:
         """Returns whether a write with `scans` may start, besides this gateway's `open_scans`.
 
         If not, and `open_scans` is 0, the gateway is queued.
         """
         # Without the first check, a claim that can't succeed could make another one fail.
         if self.has_room(open_scans, scans):
-            self.store_claim(0, open_scans + scans)
+            self.store_reservation(0, open_scans + scans)
             if self.has_room(open_scans, scans):
-                self.ticket = 0
+                self.position = 0
                 return True
         if open_scans:
-            self.store_claim(0, open_scans)
+            self.store_reservation(0, open_scans)
         else:
-            self.ticket = self.ticket or self.next_ticket()
-            self.store_claim(self.ticket, scans)
+            self.position = self.position or self.next_position()
+            self.store_reservation(self.position, scans)
         return False
 
     cdef bint has_room(self, int open_scans, int scans) noexcept:
-        cdef uint64_t claim, ticket
+        cdef uint64_t reservation, position
         cdef int total = open_scans + scans, sharers = 1
         cdef bint is_earlier
         for gateway in self.others:
-            claim = self.read(gateway, CLAIM)
-            ticket = claim >> SCAN_BITS
-            sharers += claim != 0
+            reservation = self.read(gateway, RESERVATION)
+            position = reservation >> SCAN_BITS
+            sharers += reservation != 0
             # Two gateways can take the same ticket at the same moment.
-            is_earlier = ticket < self.ticket or (ticket == self.ticket and gateway < self.own)
+            is_earlier = position < self.position or (
+                position == self.position and gateway < self.own
+            )
             # A gateway without a ticket yields to all claims. One with a ticket ignores later
             # reservations, but still counts open scans, because their ticket is 0.
-            if self.ticket == 0 or is_earlier:
-                total += claim & SCAN_MASK
+            if self.position == 0 or is_earlier:
+                total += reservation & SCAN_MASK
         if open_scans and (open_scans + scans) * sharers > scans_max:
             return False
         return total <= scans_max
 
-    cdef void store_claim(self, uint64_t ticket, int scans) noexcept:
+    cdef void store_reservation(self, uint64_t position, int scans) noexcept:
         cdef double valid_until = self.deadlines.running_at + valid_seconds
-        self.counters.store(self.own + CLAIM, ticket << SCAN_BITS | scans)
+        self.counters.store(self.own + RESERVATION, position << SCAN_BITS | scans)
         self.counters.store(self.own + VALID_UNTIL, to_ms(valid_until))
 
-    cdef uint64_t next_ticket(self) noexcept:
+    cdef uint64_t next_position(self) noexcept:
         cdef uint64_t last = 0
         for gateway in self.others:
-            last = max(last, self.read(gateway, CLAIM) >> SCAN_BITS)
+            last = max(last, self.read(gateway, RESERVATION) >> SCAN_BITS)
         return last + 1

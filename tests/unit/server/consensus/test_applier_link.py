@@ -30,7 +30,7 @@ class Harness:
         self.retries: list[object] = []
         loop = SimpleNamespace(turn_within=self.later)
         self.link = ApplierLink(self, loop)  # type: ignore[arg-type]
-        self.peer = self.link.peer = SimpleNamespace(backlog=0)  # type: ignore[assignment]
+        self.peer = self.link.peer = SimpleNamespace(queued_bytes=0)  # type: ignore[assignment]
         self.committed = 0
 
     @property
@@ -134,21 +134,21 @@ def test_the_deferred_entries_are_bounded() -> None:
 def test_a_full_backlog_delays_entries_but_not_the_commit_index() -> None:
     harness = Harness()
     harness.append(1, 1, [b"one"], False)
-    harness.peer.backlog = harness.link.backlog_max
+    harness.peer.queued_bytes = harness.link.queued_bytes_max
     harness.append(2, 1, [b"two"], False)
     harness.committed = 2
     harness.feed()
     assert harness.applied == [b"one"] and len(harness.retries) == 1
-    harness.peer.backlog = 0
+    harness.peer.queued_bytes = 0
     harness.feed()
     assert harness.applied == [b"one", b"two"] and len(harness.retries) == 1
 
 
 def test_entries_sent_early_leave_no_gap() -> None:
     harness = Harness()
-    harness.peer.backlog = harness.link.backlog_max
+    harness.peer.queued_bytes = harness.link.queued_bytes_max
     harness.append(1, 1, [b"one"], False)
-    harness.peer.backlog = 0
+    harness.peer.queued_bytes = 0
     harness.append(2, 1, [b"two"], False)
     assert harness.frames == []
     harness.committed = 2
@@ -187,12 +187,12 @@ def test_only_the_committed_log_is_applied(seed: int) -> None:
             harness.pending.clear()  # a new applier connects
             harness.link.resume_after(len(harness.applied))
         elif what > 0.9:
-            harness.peer.backlog = harness.link.backlog_max - harness.peer.backlog
+            harness.peer.queued_bytes = harness.link.queued_bytes_max - harness.peer.queued_bytes
         elif what < 0.8:
             harness.committed = rng.randint(harness.committed, len(harness.log))
         harness.feed()
         harness.check()
-    harness.committed, harness.peer.backlog = len(harness.log), 0
+    harness.committed, harness.peer.queued_bytes = len(harness.log), 0
     harness.feed()
     harness.check()
     assert len(harness.applied) == len(harness.log)

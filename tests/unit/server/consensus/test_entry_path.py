@@ -153,7 +153,7 @@ class Member:
             for io in (peer.urgent, peer.bulk):
                 writable.append(io.socket.poll(0, zmq.POLLOUT))
                 io.on_activity()  # the poll may have consumed an edge-triggered event
-        self.consensus.stale_copy_guard.on_tick()
+        self.consensus.stale_copy_detector.on_tick()
         if len(writable) == 4 and all(writable) and len(self.consensus.members.admitted) == 2:
             connected.set()
 

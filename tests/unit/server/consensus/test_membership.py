@@ -18,7 +18,7 @@ from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus.membership.membership import Membership
-from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
+from kvnode.server.consensus.safeguards.stale_copy_detector import StaleCopyDetector
 from kvnode.server.process import InitialMember
 from kvnode.state.members import MemberTable
 
@@ -31,7 +31,7 @@ def test_start_count_of_a_member_is_kept_until_it_is_removed() -> None:
     links: Any = SimpleNamespace(handlers={}, net=net, set_members=lambda urls, listen: None)
     node: Any = SimpleNamespace(configuration=Configuration(IDS), config=Mock())
     start = Mock(config=Config(), member=9, initial_members=())
-    guard = StaleCopyGuard(start, Mock(), node, links, Mock(load=dict))
+    guard = StaleCopyDetector(start, Mock(), node, links, Mock(load=dict))
     membership = Membership(
         start, Mock(), node, Mock(), [], Mock(), links, Mock(), guard, Mock(), Mock()
     )

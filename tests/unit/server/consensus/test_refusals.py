@@ -88,7 +88,7 @@ def test_only_the_leader_itself_can_fence_off_a_member_for_lost_entries(
     frame = ReceivedFrame(sender, PeerFrame.MESSAGE, encode_message(message), b"")
     with pytest.raises(error, match=reason):
         Consensus.on_raft_message(consensus, frame)
-    assert consensus.stale_copy_guard.files.fence_off.called == (sender == ONE)
+    assert consensus.stale_copy_detector.files.fence_off.called == (sender == ONE)
 
 
 @pytest.mark.from_source

@@ -18,7 +18,7 @@ from kvnode.server.consensus.catch_up.snapshot_transfer import (
     ChunkSender,
     TransferOutcome,
 )
-from kvnode.storage.snapshot.file_format import SnapshotID, SnapshotTail, decode_tail
+from kvnode.storage.snapshot.file_format import SnapshotFooter, SnapshotID, decode_footer
 
 CHUNK = 100
 
@@ -297,11 +297,11 @@ def test_claimed_file_is_not_replaced() -> None:
     net.offer(name, content)
     assert net.run() == TransferOutcome.COMPLETE
     receiver = net.receiver
-    receiver.claim()
+    receiver.pin()
     newer = chunk_of(SnapshotID(70, 3, 9, 500))
     assert state_of(receiver.on_chunk(2, newer, 1000.0)) == ChunkState.UNWANTED
     assert receiver.holds(50, 2)
-    receiver.unclaim()
+    receiver.unpin()
     assert receiver.holds(50, 2)
     receiver.release()
     assert not receiver.holds(50, 2)
@@ -330,10 +330,10 @@ def test_layouts() -> None:
         Chunk.decode(replace(chunk, offset=498).encode())
     ack = ChunkAck(1, 2, 3, 4, 5, 6, ChunkState.COMPLETE)
     assert ChunkAck.decode(ack.encode()) == ack
-    tail = SnapshotTail(crc32c(bytes(4096)), 5, 2, 1, 3, 4096)
-    raw = tail.encode()
+    footer = SnapshotFooter(crc32c(bytes(4096)), 5, 2, 1, 3, 4096)
+    raw = footer.encode()
     assert raw[:16].hex() == "4b564e534e415031" + "04000000" + raw[12:16].hex()
-    assert decode_tail(raw) == tail
+    assert decode_footer(raw) == footer
     for at in range(len(raw)):
         with pytest.raises(DecodeError, match="not the tail" if at < 8 else "CRC"):
-            decode_tail(raw[:at] + bytes([raw[at] ^ 1]) + raw[at + 1 :])
+            decode_footer(raw[:at] + bytes([raw[at] ^ 1]) + raw[at + 1 :])

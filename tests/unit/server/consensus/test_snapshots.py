@@ -189,7 +189,7 @@ def test_a_file_that_returns_while_the_disk_stalls_starts_anew(
             incoming.loop.clock_us = Mock(return_value=attempt * 2 * STALE_SECONDS * 1e6)
             incoming.on_chunk(2, Chunk(*name, offset=0, round=0, crc=0, data=b""))
         offset = wait_for_ack().received
-        assert not incoming.try_claim(OFFER)
+        assert not incoming.try_pin(OFFER)
         incoming.on_chunk(2, Chunk(*file.name, offset, round=0, crc=crc32c(b"x"), data=b"x"))
         assert wait_for_ack().received == 1
 
@@ -201,21 +201,21 @@ def report_received(incoming: Any, outcome: IncomingEvent) -> None:
 
 
 def test_raft_sees_a_snapshot_only_while_its_file_is_whole(incoming: Any) -> None:
-    assert not incoming.try_claim(OFFER)
+    assert not incoming.try_pin(OFFER)
     report_received(incoming, FileFailed(NAME, "damaged"))
-    assert not incoming.try_claim(OFFER)
+    assert not incoming.try_pin(OFFER)
     report_received(incoming, FileCompleted(NAME._replace(file=6)))
-    assert not incoming.try_claim(OFFER)
+    assert not incoming.try_pin(OFFER)
     report_received(incoming, FileCompleted(NAME))
-    assert not incoming.try_claim(Mock(snapshot=Mock(index=60, term=2)))
-    assert incoming.try_claim(OFFER)
+    assert not incoming.try_pin(Mock(snapshot=Mock(index=60, term=2)))
+    assert incoming.try_pin(OFFER)
     incoming.counters.get.return_value = 60  # the applied index
     incoming.on_tick()
     incoming.thread.discard.assert_not_called()
     assert incoming.wants_turn
     incoming.end_turn(durable_number=0)  # Raft has declined it
     incoming.on_tick()
-    assert incoming.thread.discard.called and not incoming.try_claim(OFFER)
+    assert incoming.thread.discard.called and not incoming.try_pin(OFFER)
 
 
 @pytest.mark.parametrize(
@@ -228,7 +228,7 @@ def test_a_repair_installs_only_a_snapshot_of_the_committed_log(
     report_received(incoming, FileCompleted(NAME))
     incoming.applier.configure_mock(quarantined=True, floor=floor)
     incoming.node.log = Mock(committed=committed, matches=lambda *_: matches)
-    assert incoming.try_claim(OFFER)
+    assert incoming.try_pin(OFFER)
     assert incoming.wants_turn
     incoming.end_turn(durable_number=0)
     sent = [call.args for call in incoming.applier.send.mock_calls]

@@ -15,7 +15,7 @@ from kvnode.config.node_config import Config
 from kvnode.net import native
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.server.gateway.admission.memory_accounts import AccountHolder
-from kvnode.server.gateway.admission.memory_guard import MemoryGuard
+from kvnode.server.gateway.admission.memory_monitor import MemoryMonitor
 from kvnode.server.gateway.context.cluster_view import ClusterView
 from kvnode.server.gateway.gateway import Gateway
 from tests.support.clients.binding import CANCEL, PING, PONG, RECEIVING, put
@@ -72,7 +72,7 @@ def has_leader(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def port(gateway: Gateway, applier: Applier, monkeypatch: pytest.MonkeyPatch) -> Iterator[Port]:
-    monkeypatch.setattr(MemoryGuard, "tick", lambda _: None)
+    monkeypatch.setattr(MemoryMonitor, "tick", lambda _: None)
     Call(gateway, "/etcdserverpb.KV/Put", put(b"k", bytes(MIB)))
     applier.turn()
     with ExitStack() as stack:

@@ -82,9 +82,9 @@ class NativeMember(OneMember):
 
     def receive(self) -> None:
         run_until(self.loop, lambda: self.requests.drain(now_us=1))
-        for _, number, generation, *_ in self.conns.take_events():
+        for _, number, reuse_count, *_ in self.conns.take_events():
             self.conns.accept_hello(
-                number, generation, session=0, user=0, login=None, credit=CREDIT_BYTES, body=b""
+                number, reuse_count, session=0, user=0, login=None, credit=CREDIT_BYTES, body=b""
             )
         self.check()
 

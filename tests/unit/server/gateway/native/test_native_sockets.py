@@ -12,7 +12,7 @@ from kvnode.base.limits import MIB
 from kvnode.base.system.clock import monotonic_us
 from kvnode.net.native import Opcode, encode_message
 from kvnode.server.gateway.admission.memory_accounts import AccountHolder
-from kvnode.server.gateway.admission.memory_guard import MemoryGuard
+from kvnode.server.gateway.admission.memory_monitor import MemoryMonitor
 from kvnode.server.gateway.gateway import Gateway
 from tests.support.clients.zmtp import COMMAND, GREETING, MORE, frame
 from tests.support.in_memory.gateway import Applier, applier, gateway, store
@@ -96,7 +96,7 @@ def port(gateway: Gateway, applier: Applier) -> Iterator[Port]:
 @pytest.fixture
 def hog(port: Port, monkeypatch: pytest.MonkeyPatch) -> Iterator[AccountHolder]:
     """Makes memory tight. Only the test's own ticks let a waiting connection go on."""
-    monkeypatch.setattr(MemoryGuard, "tick", lambda _: None)
+    monkeypatch.setattr(MemoryMonitor, "tick", lambda _: None)
     with closing(AccountHolder(port.accounts, None)) as holder:
         holder.add(port.accounts.budget.pools(0)["tight"] + 1)
         yield holder
@@ -175,7 +175,7 @@ def test_proof_returns_the_announced_routing_id_at_any_time(port: Port) -> None:
     port.serve_until(named, frame(encode_message(Opcode.PROOF, b"name")))
 
 
-@pytest.mark.parametrize("place", ["libzmq", "backlog", "TCP"])
+@pytest.mark.parametrize("place", ["libzmq", "unhandled", "TCP"])
 def test_input_is_delayed_until_it_has_been_handled(port: Port, place: str) -> None:
     """The loop is idle while libzmq's thread works. That must not make old writes count as new."""
     sockets = port.native.sockets
@@ -184,7 +184,7 @@ def test_input_is_delayed_until_it_has_been_handled(port: Port, place: str) -> N
     count = 300 if place == "TCP" else 1
     sock.sendall(frame(encode_message(Opcode.PING)) * count)
     port.client.wait_for_router()
-    if place == "backlog":
+    if place == "unhandled":
         port.native.messages.drain(monotonic_us(), False)
     assert sockets.has_delayed_input()
     port.client.carry_until(lambda: port.native.on_socket() or not sockets.has_delayed_input())

@@ -19,24 +19,24 @@ from kvnode.server.gateway.responses.request_log import (
 from tests.oracle.requests import sub
 
 
-def claims(log: RequestLog, host: int, times: int, code: Code = Code.PERMISSION_DENIED) -> int:
+def lines_taken(log: RequestLog, host: int, times: int, code: Code = Code.PERMISSION_DENIED) -> int:
     """Returns how many of a client's requests get a line. Each has a new port and name."""
     return sum(
-        log.claim(code.name, (1, b"", b"%d:%d" % (host, port), b"%d" % port))
+        log.try_take_line(code.name, (1, b"", b"%d:%d" % (host, port), b"%d" % port))
         for port in range(times)
     )
 
 
 def test_noisy_clients_hide_nobody(caplog: pytest.LogCaptureFixture) -> None:
     log = RequestLog(str)
-    lines = Counter(claims(log, host, 30) for host in range(110))
+    lines = Counter(lines_taken(log, host, 30) for host in range(110))
     assert lines == {CLIENT_REFUSALS_MAX: 5, 1: REFUSALS_MAX // 2, 0: 5}
     for _ in range(PERIOD_FLUSHES - 1):
         log.flush()
     assert [vars(record)["fields"] for record in caplog.records] == [{"count": 3300 - REFUSALS_MAX}]
-    assert claims(log, 0, 1) == 0
+    assert lines_taken(log, 0, 1) == 0
     log.flush()
-    assert claims(log, 0, 1) == 1
+    assert lines_taken(log, 0, 1) == 1
 
 
 @pytest.mark.parametrize("level, lines", [(logging.INFO, 0), (logging.DEBUG, DEBUG_LINES_MAX)])
@@ -46,8 +46,8 @@ def test_other_requests_need_the_debug_level(
     caplog.set_level(level, "gateway")
     log = RequestLog(str)
     for code in (Code.OK, Code.LEASE_NOT_FOUND):
-        assert claims(log, 0, DEBUG_LINES_MAX + 1, code) == lines
-        assert claims(log, 0, 1) == 1
+        assert lines_taken(log, 0, DEBUG_LINES_MAX + 1, code) == lines
+        assert lines_taken(log, 0, 1) == 1
         log.flush()
 
 

@@ -1,9 +1,9 @@
-"""Counts the frames that an HTTP/2 client could flood a gateway with. See flood_guard.pyx."""
+"""Counts the frames that an HTTP/2 client could flood a gateway with. See flood_detector.pyx."""
 
 from libc.stdint cimport uint32_t, uint64_t
 
 
-cdef class FloodGuard:
+cdef class FloodDetector:
     cdef uint64_t ping_min_us
     cdef uint64_t ping_received_us
     cdef int ping_strikes

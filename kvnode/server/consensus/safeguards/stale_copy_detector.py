@@ -44,7 +44,7 @@ log = logging.getLogger("consensus")
 CONNECTED_TIMEOUTS = 3  # election timeouts to wait for a member that is connected, but silent
 
 
-class StaleCopyGuard:
+class StaleCopyDetector:
     """Runs both sides of the check, and admits the members that have recorded this start."""
 
     def __init__(

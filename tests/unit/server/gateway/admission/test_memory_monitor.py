@@ -11,7 +11,11 @@ from kvnode._core.shared.connection_errors import rate_limit
 from kvnode.base.limits import KIB, MIB
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.server.gateway.admission.memory_accounts import AccountHolder, MemoryAccounts
-from kvnode.server.gateway.admission.memory_guard import TICK_SECONDS, MemoryGuard, ProcessMemory
+from kvnode.server.gateway.admission.memory_monitor import (
+    TICK_SECONDS,
+    MemoryMonitor,
+    ProcessMemory,
+)
 from kvnode.server.gateway.context.turns import QUIET_SECONDS
 
 LIMIT = 100 * MIB
@@ -24,7 +28,7 @@ class Process(ProcessMemory):
         self.costs: dict[str, int] = {}
         self.seconds = 1.0
         self.accounts = MemoryAccounts(GatewayBudget(LIMIT))
-        self.guard = MemoryGuard(self.accounts, lambda: None, self, lambda: self.seconds)
+        self.monitor = MemoryMonitor(self.accounts, lambda: None, self, lambda: self.seconds)
         self.run(1)
 
     def size(self) -> int:
@@ -43,7 +47,7 @@ class Process(ProcessMemory):
     def run(self, ticks: int) -> None:
         for _ in range(ticks):
             self.seconds += 0.01
-            self.guard.tick()
+            self.monitor.tick()
 
 
 def test_only_the_largest_clients_are_evicted() -> None:
@@ -128,11 +132,11 @@ def test_memory_that_is_in_use_causes_only_one_collection() -> None:
 
 def test_memory_is_checked_often_only_while_clients_hold_much() -> None:
     process = Process()
-    guard = process.guard
+    monitor = process.monitor
     with closing(asyncio.new_event_loop()) as loop:
-        guard.run(loop)
+        monitor.run(loop)
         loop.run_until_complete(asyncio.sleep(0))
-        assert guard.planned_seconds == QUIET_SECONDS
+        assert monitor.planned_seconds == QUIET_SECONDS
         process.connect("large", LIMIT // 4, LIMIT // 4)
-        guard.measure()
-        assert guard.planned_seconds == TICK_SECONDS
+        monitor.measure()
+        assert monitor.planned_seconds == TICK_SECONDS

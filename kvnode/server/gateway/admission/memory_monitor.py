@@ -51,7 +51,7 @@ class ProcessMemory:
         malloc.trim()
 
 
-class MemoryGuard:
+class MemoryMonitor:
     """Evicts clients once the process has grown by its budget. `request_turn` schedules a turn,
     which frees memory or uses the freed memory."""
 

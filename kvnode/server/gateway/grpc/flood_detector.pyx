@@ -10,7 +10,7 @@ cdef enum:
     STRIKES_MAX = 2
 
 
-cdef class FloodGuard:
+cdef class FloodDetector:
     """`ping_min_us` is the shortest time between the client's pings."""
 
     def __cinit__(self, uint64_t ping_min_us):

@@ -1,2 +1,2 @@
-class FloodGuard:
+class FloodDetector:
     def __init__(self, ping_min_us: int) -> None: ...

@@ -18,7 +18,7 @@ from kvnode.raft.configuration import Configuration
 from kvnode.server.bootstrap.identity import Identity, read_identity_file, write_identity
 from kvnode.server.bootstrap.start_files import StartFiles
 from kvnode.server.consensus.member_links import MemberLinks
-from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
+from kvnode.server.consensus.safeguards.stale_copy_detector import StaleCopyDetector
 from kvnode.server.process import NodeLayout
 from tests.support.faults.flipped_bits import flip
 
@@ -31,12 +31,12 @@ class Network:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.loop: Any = SimpleNamespace(now=0.0)
-        self.up: dict[int, StaleCopyGuard] = {}
+        self.up: dict[int, StaleCopyDetector] = {}
         self.frames: list[tuple[int, ReceivedFrame]] = []
         self.silent = 0
         self.refused: set[int] = set()
 
-    def start(self, member: int, starts: bytes = b"1111") -> StaleCopyGuard:
+    def start(self, member: int, starts: bytes = b"1111") -> StaleCopyDetector:
         def send(to: int, kind: int, payload: bytes, urgent: bool = False) -> bool:
             self.frames.append((to, ReceivedFrame(member, kind, payload, b"")))
             return True
@@ -56,7 +56,7 @@ class Network:
             member=member, incarnation=incarnation_after(starts), starts=starts, config=Config()
         )
         node = Mock(configuration=Configuration(tuple(map(MemberID, (1, 2, 3)))), sole=False)
-        self.up[member] = StaleCopyGuard(start, self.loop, node, links, StartFiles(layout))
+        self.up[member] = StaleCopyDetector(start, self.loop, node, links, StartFiles(layout))
         return self.up[member]
 
     def stop(self, *members: int) -> None:
@@ -69,8 +69,8 @@ class Network:
 
     def tick(self, seconds: float = 0.1) -> None:
         self.loop.now += seconds
-        for guard in self.up.values():
-            guard.on_tick()
+        for detector in self.up.values():
+            detector.on_tick()
         while due := [item for item in self.frames if item[1].sender != self.silent]:
             self.frames.remove(due[0])
             to, frame = due[0]
