@@ -8,8 +8,6 @@ Each run compares two targets with the settings of docs/guides/run-a-load-test.m
 second proxy adds half to the latency. The table also judges the same rounds by other objectives.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import socket

@@ -4,8 +4,6 @@ Invariant: the comparison uses the importer of a real restore. It reads the clus
 compaction during a long restore does not spoil it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import tempfile
 import time

@@ -8,8 +8,6 @@ With `pytest --kvnode-url URL`, the tests use a node that already runs. Each of 
 its keys below `kvnode_prefix`.
 """
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -5,8 +5,6 @@ Tests with real processes mostly wait, so three of five workers begin with those
 CPU-bound tests at a lower priority, where they don't delay the processes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import importlib

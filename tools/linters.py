@@ -6,8 +6,6 @@ Prints the findings and exits with status 1 if any check fails. It needs Go, Nod
 The go.mod files, tools/eslint/package-lock.json and SHELLCHECK pin the versions.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Puts for minutes, with compaction. Short rounds leave out garbage collection and most flushes."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

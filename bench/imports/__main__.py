@@ -6,8 +6,6 @@ both sides write the same keys. `--growth` instead compares a source with one of
 FRAME_ROWS compare plans with `put_batch`, for a data frame and for files with the same rows.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -10,8 +10,6 @@
 The frame and the import of Polars are left out. Importing kvnode and pyarrow counts.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import time

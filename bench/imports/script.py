@@ -6,8 +6,6 @@
 Each branch imports only its own library, because the start of Python counts too.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Writes generated settings in each format that the benchmark imports."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable

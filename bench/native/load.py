@@ -1,7 +1,5 @@
 """The Python program of programs.py. It also runs in NATS's environment, which lacks kvnode."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

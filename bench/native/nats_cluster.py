@@ -1,7 +1,5 @@
 """Three members of NATS, which fsync each write before they acknowledge it, as kvnode does."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

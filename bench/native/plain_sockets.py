@@ -3,8 +3,6 @@
 The largest number of requests in a message precedes the job.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import sys

@@ -5,8 +5,6 @@ Connection n goes to URL n, round-robin. After the warm-up, and again after `sec
 prints three totals so far: its completed requests, the seconds, and its CPU seconds.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 Each side gets its load from its own client. Its first connection goes to the leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Ways to keep a running member of kvnode from doing its work, for the length of a block."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

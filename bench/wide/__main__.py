@@ -9,8 +9,6 @@ make bench-wide ARGS="--save"                     for the table of `make bench-p
 A ratio is kvnode / peer, so lower is better. The command fails if an answer is wrong.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import signal

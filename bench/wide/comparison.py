@@ -1,7 +1,5 @@
 """What every part of the wide comparison yields: a row that has not been measured yet."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

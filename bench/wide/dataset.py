@@ -1,7 +1,5 @@
 """The keys of the wide comparison. A seed varies their sizes, so no code is tuned to one."""
 
-from __future__ import annotations
-
 import random
 import string
 from collections.abc import Callable, Iterator

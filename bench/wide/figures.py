@@ -1,7 +1,5 @@
 """Turns the costs of the wide comparison into rows, and prints them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from statistics import median
 from typing import NamedTuple

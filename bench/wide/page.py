@@ -4,8 +4,6 @@ Its table has the median of each interface, and then the rows in which kvnode ne
 than its peer. Those that share a cause share a line, which names the worst of them.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

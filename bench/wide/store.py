@@ -1,7 +1,5 @@
 """One side of the wide comparison: etcd or kvnode, running and filled, and its CPU time."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress

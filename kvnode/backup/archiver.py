@@ -25,8 +25,6 @@ Invariants:
   4. With an idle cluster, it makes at most six requests a minute to the storage, on average.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import math

@@ -31,8 +31,6 @@ Invariants:
   5. A change of users that a reached probe shows is recorded before the next file is stored.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -5,8 +5,6 @@ remove them. So a backup is dated by the later of two clocks, and its age is mea
 earlier one. One wrong clock can then only keep a backup for too long.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from typing import NamedTuple

@@ -10,8 +10,6 @@ make the same change. etcd has no stamps, so there one equal revision is not eno
 A `SyncPoint` is the archive's side of a comparison: a revision and its fingerprint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from enum import Enum, auto

@@ -13,8 +13,6 @@ Invariants:
   2. Whatever `replay()` skips, `gaps()` reports.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 import warnings

@@ -9,8 +9,6 @@ Invariant: a name is in the cluster before its record is in the archive. List th
 then ask the cluster. An interrupted backup then leaves only a name that nobody asks for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvnode.backup.files.archive import Archive

@@ -24,8 +24,6 @@ Invariants:
   4. An interruption, or a second pruner, leaves every listed recovery window whole.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

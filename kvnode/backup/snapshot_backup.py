@@ -9,8 +9,6 @@ with a backup. Its `Origin` names its *lineage*, which groups the backups of one
 recognized.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from functools import partial

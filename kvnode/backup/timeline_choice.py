@@ -19,8 +19,6 @@ would look like a fallen revision: the cluster answers 100, that archiver stores
     listing is ahead of the cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import NamedTuple

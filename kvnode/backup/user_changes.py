@@ -5,8 +5,6 @@ fail for days while the changes of keys are still stored. A restore of those key
 back a deleted user. An `OutdatedUsers` record makes it refuse instead, and needs no snapshot.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import NamedTuple
 

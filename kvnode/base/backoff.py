@@ -1,7 +1,5 @@
 """Exponential back-off with jitter, for pauses and time limits that grow after each failure."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 _DOUBLINGS_MAX = 64  # 2.0 ** 1024 overflows

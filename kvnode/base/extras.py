@@ -4,8 +4,6 @@ Without extras, pip installs only what a client needs. Other parts of kvnode cal
 are imported, so that the error shows the command that installs the rest.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

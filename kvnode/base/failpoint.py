@@ -13,8 +13,6 @@ keeps later incarnations from doing so again. With `drop`, `hit` returns True on
 and the caller drops its message.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

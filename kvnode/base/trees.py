@@ -9,8 +9,6 @@ A released tree keeps its number and its name. A new one takes the next number, 
 creates the trees in that order.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode.base.versions import FORMAT_FIRST, FORMAT_LEASE_OWNERS, FORMAT_METADATA

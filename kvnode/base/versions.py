@@ -8,8 +8,6 @@ One format is in force for a whole cluster, and all members write it, whatever t
 member table stores it. Only `kvnode upgrade finish` raises it (server/consensus/upgrade).
 """
 
-from __future__ import annotations
-
 from kvnode.base.errors import NewerFormatError
 
 ETCD_VERSION = "3.7.1"

@@ -1,7 +1,5 @@
 """The flags of the commands that open a backup archive."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from kvnode.base.errors import CallerError

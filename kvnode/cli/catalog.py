@@ -1,7 +1,5 @@
 """Lists all commands, without importing them."""
 
-from __future__ import annotations
-
 from kvnode.cli.flags import Command
 
 # Below each heading of the help: a command, its MODULE:ATTRIBUTE in kvnode.cli, and its summary.

@@ -1,7 +1,5 @@
 """The words that name a client, for `kvnode limit` and `kvnode lease purge`."""
 
-from __future__ import annotations
-
 from kvnode.base.connections.source_address import maybe_host
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, positional

@@ -10,8 +10,6 @@ word that explains the flags before it best:
     --name backup              serve   The word is the value of a node's flag, and no command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Suggests the right command after a user has guessed a wrong one."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from kvnode.base.text.suggestions import suggest

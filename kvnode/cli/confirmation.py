@@ -1,7 +1,5 @@
 """Asks before a step that is hard to undo."""
 
-from __future__ import annotations
-
 import sys
 
 from kvnode.cli.fault import EXIT_INTERRUPTED, Fault

@@ -1,7 +1,5 @@
 """Errors of the command line: etcdctl's exit statuses, and hints on what to do next."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ A guess never works as an alias, because one concept has one name. docs/referenc
 names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from kvnode.base.text.suggestions import suggest

@@ -9,8 +9,6 @@ Our own commands are stricter, as docs/reference/flags.md says. They refuse a fl
 twice, and a flag in the place of a value. No command ignores an argument, as some of etcdctl's do.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress

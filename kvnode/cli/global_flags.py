@@ -5,8 +5,6 @@ Each flag can also be set by a variable, KVNODE_NAME or etcdctl's ETCDCTL_NAME, 
 context's credentials apply only to its own endpoints.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection
 from contextlib import suppress

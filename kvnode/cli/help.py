@@ -12,8 +12,6 @@ A command's docstring is the source of its help, and of its page in docs/referen
 The flags that the examples use count as the common ones, and are listed first.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import textwrap

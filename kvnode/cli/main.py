@@ -16,8 +16,6 @@ Our own commands exit with 128 for every wrong flag or argument. For `diff`, 1 m
 diff(1), so all its other errors are 2.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

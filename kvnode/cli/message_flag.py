@@ -1,7 +1,5 @@
 """The flag -m, which stores the reason for a change with its revision."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

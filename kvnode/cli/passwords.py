@@ -1,7 +1,5 @@
 """Asks for a password, on the terminal if there is one."""
 
-from __future__ import annotations
-
 import os
 import sys
 import warnings

@@ -1,7 +1,5 @@
 """The progress bar of the commands that take long."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Keeps a command's credentials out of the process list, and from programs that it starts."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator, Sequence

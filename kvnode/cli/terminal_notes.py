@@ -5,8 +5,6 @@ Invariants:
   2. A note goes to standard error, and never changes the exit status.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

@@ -4,8 +4,6 @@ The client sees only a closed connection or silence, which a restarting node als
 asks the port in each protocol. It sends no credentials.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 from contextlib import suppress

@@ -28,7 +28,7 @@ from kvnode.client.operations.leases import LeaseOperations
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
     from os import PathLike
-    from typing import Any, NoReturn, Self, TypeVar
+    from typing import Any, NoReturn, Self
 
     from kvnode.base.text.times import When
     from kvnode.client.reads.watch import AsyncWatch, WatchStream
@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from kvnode.client.recipes.registration import AsyncRegistration
     from kvnode.client.recipes.transaction import AsyncTransaction
 
-    T = TypeVar("T")
 
 TIMEOUT_SECONDS = 5.0
 
@@ -338,7 +337,7 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
 
         return AsyncElection(self._watches, name, ttl)._owned_by(self)
 
-    async def transaction(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
+    async def transaction[T](self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
         """Runs a function as an atomic, optimistic transaction, and returns its result.
 
         function: called with an object that has `get`, `put` and `delete`. It runs again if another

@@ -6,8 +6,6 @@ docs/reference/top.md explains the columns. The node has escaped all texts, so t
 print.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, replace

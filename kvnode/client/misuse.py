@@ -4,8 +4,6 @@ By default every object is true, and differs from every value of another type. S
 pass without the lock, and `client.get("a") == b"1"` would be false whatever the key holds.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """Base classes for what an `AsyncClient` creates: watches, mirrors, leases, locks, elections."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any, Self
 

@@ -5,8 +5,6 @@ those that the class lists in `numbers`. `Unsigned` is a uint64, a Literal is an
 0, and a union of classes is a message that holds one of them.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import ChainMap
 from typing import Any, ClassVar, Self, dataclass_transform

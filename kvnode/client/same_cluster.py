@@ -1,7 +1,5 @@
 """Finds out whether two clients reach the same cluster. It works on etcd, and through proxies."""
 
-from __future__ import annotations
-
 import secrets
 
 from kvnode.client.client import Client

@@ -4,13 +4,8 @@ A docstring explains a parameter in a line that starts with "NAME:", and its err
 that starts with "Errors:". Whatever it leaves out is taken from here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from inspect import cleandoc
-from typing import TypeVar
-
-T = TypeVar("T")
 
 PARAMETERS = {
     "key": "the key, as bytes or str. A str is sent as UTF-8.",
@@ -58,7 +53,7 @@ def complete_help(docstring: str, annotations: Collection[str]) -> str:
     return f"{text.rstrip()}{gap}{lines}\n\n{errors}"
 
 
-def same_help(model: object) -> Callable[[T], T]:
+def same_help[T](model: object) -> Callable[[T], T]:
     """Gives a blocking class or method the docstring of its asynchronous counterpart."""
 
     def copy(target: T) -> T:

@@ -4,8 +4,6 @@ They are an EnvironmentFile for deploy/kvnode.service. The names start with ETCD
 that `kvnode member add` prints. So those lines take effect when they are appended to a copy.
 """
 
-from __future__ import annotations
-
 from kvnode.base.connections.ports import CLIENT_PORT, PEER_PORT, join_host_port
 
 _TEMPLATE = """\

@@ -8,8 +8,6 @@ Sources: `etcd --help` of 3.7.1, and for older names those that kubeadm, the Hel
 Patroni's documentation pass to 3.4 to 3.6.
 """
 
-from __future__ import annotations
-
 
 def _inert(warning: str, switches: str = "", values: str = "") -> dict[str, tuple[type, str]]:
     """Returns rows of INERT for the flags without a value (`switches`) and those with one."""

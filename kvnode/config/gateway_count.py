@@ -4,8 +4,6 @@ Invariant: each gateway has as much memory for its clients as a sole gateway wou
 is served by one gateway, so a smaller share would refuse requests that a sole gateway serves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -7,8 +7,6 @@ Flags are parsed as in etcd: -name or --name, with =value or the next argument, 
 for a switch. The file is YAML with etcd's keys, or TOML with the same keys if it ends in .toml.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -8,8 +8,6 @@ For example, the processes of a node with one gateway and without TLS take 80 Mi
 MiB leaves 432 MiB for buffers that usually take 2,136 MiB, so each gets about a fifth of its size.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode.base.limits import (

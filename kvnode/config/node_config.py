@@ -4,8 +4,6 @@ config/loader builds it. Invariant: equal inputs give equal Configs. Nothing her
 machine, except that `log_json` checks for a terminal.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 A parser accepts text or a value from the config file. Parsers and checks raise ValueError.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from math import ceil, inf

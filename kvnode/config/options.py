@@ -4,8 +4,6 @@ Each field of `OptionValues` declares one option. Its flag has the same name, wi
 underscores. config/etcd_flags lists the flags of etcd that are not options here.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from dataclasses import dataclass, field

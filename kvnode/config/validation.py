@@ -4,8 +4,6 @@ Invariant: a Config from `complete` is valid, and has its data directory, initia
 listeners. Only `Config.cluster_members` checks the initial cluster.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from itertools import permutations

@@ -4,8 +4,6 @@ A *binding* is the client library under test. It may be in any language. So its 
 *adapter*: a program that reads commands such as a put, calls the library, and prints the replies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -3,8 +3,6 @@
 The *cases* test a client library, which reaches these members through a proxy that injects faults.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -5,8 +5,6 @@ a function that it calls with each message, and that may change or withhold it. 
 `when(is_response(Kind.PUT), drop)` loses every response to a put.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

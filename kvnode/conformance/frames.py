@@ -7,8 +7,6 @@ injects faults between the cluster and a client library under test.
 The client's codec is not used here, because it is among the things being tested.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from typing import Any

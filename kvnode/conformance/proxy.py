@@ -10,8 +10,6 @@ greeting of 64 bytes, each frame is a byte of flags, a big-endian length and a b
 It joins the pieces of a long message before the faults see it, and splits it again afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable

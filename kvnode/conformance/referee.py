@@ -12,8 +12,6 @@ still be unread, so no check assumes that the binding has acted on a response.
 Invariant: no case makes the same write twice. So an equal body means that a write was resent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any

@@ -3,8 +3,6 @@
 A *binding* is the client library under test. A failed case prints the rule, and where to read it.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A *case* tests one behaviour of a client library. It gives commands to the *adap
 calls the library, while a proxy injects faults between the library and the cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Mapping, Sequence

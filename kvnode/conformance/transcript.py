@@ -4,17 +4,14 @@ A *case* tests a client library. If it fails, the last entries show how it got t
 also wakes the case, so that it can wait for a condition without polling.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
 from textwrap import indent
-from typing import Any, TypeVar
+from typing import Any
 
 from kvnode.conformance.rules import Rule, Violation, labelled
 
-T = TypeVar("T")
 ENTRIES_KEPT = 12
 
 
@@ -52,7 +49,7 @@ class Transcript:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def wait(self, find: Callable[[], T | None], rule: Rule, expected: object) -> T:
+    async def wait[T](self, find: Callable[[], T | None], rule: Rule, expected: object) -> T:
         """Returns the first true result of `find`. Errors: Violation of `rule` at the timeout."""
         try:
             async with asyncio.timeout(self.timeout_seconds):

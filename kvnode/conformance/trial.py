@@ -5,13 +5,10 @@ that calls the binding, and injects faults into the proxy between the binding an
 then compares the adapter's replies with what the store really has.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
-from typing import TypeVar
 
 from kvnode import AsyncClient
 from kvnode.conformance.adapter import Adapter, Reply, to_json
@@ -22,7 +19,6 @@ from kvnode.conformance.proxy import Fault, Message, Proxy
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.transcript import Transcript
 
-T = TypeVar("T")
 TRIES = 3
 """A binding on a busy machine may miss a time limit by chance, but not every time."""
 
@@ -72,7 +68,7 @@ class Trial:
             await self.store.auth_disable()
             await self.cluster.settled_revision()
 
-    async def wait(self, find: Callable[[], T | None], expected: object) -> T:
+    async def wait[T](self, find: Callable[[], T | None], expected: object) -> T:
         """Returns the first true result of `find`."""
 
         def find_while_running() -> T | None:

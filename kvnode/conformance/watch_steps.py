@@ -4,8 +4,6 @@ A *binding* is the client library under test. A case writes keys directly to the
 binding's connections at a proxy, and requires that its watch still reports each event once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ A store refuses a whole range if one key in it is forbidden. So the console read
 a folder that the user's roles cover. The store still checks every request.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from math import inf
 from typing import Any, Literal

@@ -3,8 +3,6 @@
 The Alarm request would need a quorum, and would miss a full disk.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ A summary of kvnode.pipeline has only the first 100. These lists have the same o
 one starts with the keys that the page already shows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from heapq import nsmallest
 

@@ -1,7 +1,5 @@
 """The load by client. The rows and their order are those of `kvnode top`."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Literal
 

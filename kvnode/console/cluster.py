@@ -5,8 +5,6 @@ from here. An advertised URL is used only if it has the same scheme, so that a p
 over a weaker connection than the user chose.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterable

@@ -9,8 +9,6 @@ Invariants:
      response says `message_lost`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal
 

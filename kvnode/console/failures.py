@@ -3,8 +3,6 @@
 The status tells the page which state the store is in. static/api.js has the same list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus

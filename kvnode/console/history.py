@@ -3,8 +3,6 @@
 `progress` raises an error when the page has stopped waiting, which ends a long read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, partial
 from hashlib import sha256

@@ -8,8 +8,6 @@ Invariants:
   2. Reading needs no quorum. Without one, a folder or a key is marked `stale`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import groupby, islice
 

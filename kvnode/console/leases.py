@@ -9,8 +9,6 @@ The keys that the user may read then lead to their leases. A response's `incompl
 why it may lack something.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Opens the console in the user's browser."""
 
-from __future__ import annotations
-
 import os
 import sys
 import webbrowser

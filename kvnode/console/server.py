@@ -12,8 +12,6 @@ Invariants:
   4. The content security policy lets the page load only our files, and turn no text into HTML.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import re

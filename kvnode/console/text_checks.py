@@ -1,7 +1,5 @@
 """What the server knows about text: how a search matches it, and whether it is JSON or YAML."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Literal

@@ -1,7 +1,5 @@
 """Reads the members' /metrics, and turns their counters into the points of the charts."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from dataclasses import dataclass, field

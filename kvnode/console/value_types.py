@@ -1,7 +1,5 @@
 """Names the type that an export gives a value: the recorded one, or else the inferred one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvnode.client.recipes import key_types

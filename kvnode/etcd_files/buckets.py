@@ -17,8 +17,6 @@ Invariants:
   3. Every value in a file is untrusted input. One that a node could not run with is refused.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

@@ -11,8 +11,6 @@ in the logs of a majority. So, as in an election, the most up-to-date log of any
 acknowledged entries. It may also have a few that were never acknowledged.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

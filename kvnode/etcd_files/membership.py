@@ -17,8 +17,6 @@ A `.snap` file is snappb.Snapshot {crc = 1, data = 2}. Its data is raftpb.Snapsh
 JSON = 1, metadata = 2 {configuration = 1 {voters = 1, learners = 2}, index = 2}}.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

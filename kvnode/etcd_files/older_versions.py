@@ -1,7 +1,5 @@
 """Warns of a migration from an etcd that checks fewer requests for a login than kvnode does."""
 
-from __future__ import annotations
-
 import re
 
 _FIRST_PATCH_WITH_CHECKS = {(3, 5): 28, (3, 6): 9}

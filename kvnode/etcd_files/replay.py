@@ -10,8 +10,6 @@ writes. The replay opens one for all users, and takes the log index as that numb
 Invariant: the same entries applied to the same store always yield the same state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 

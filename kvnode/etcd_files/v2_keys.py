@@ -8,8 +8,6 @@ Invariant: a key counts unless it is certainly gone. The WAL does not show wheth
 so a conditional write counts, and a conditional delete does not. Nor does a TTL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path

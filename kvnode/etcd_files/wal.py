@@ -21,8 +21,6 @@ Invariants:
      were never committed and are discarded (Raft, section 7).
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterator

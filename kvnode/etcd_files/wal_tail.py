@@ -9,8 +9,6 @@ Invariants:
   3. They are durable by then. A sole etcd 3.5 writes an entry and its commit before it fsyncs both.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Iterator

@@ -14,8 +14,6 @@ Invariants:
   3. The events that remain don't depend on how the changes were divided into files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import BinaryIO, NamedTuple, Protocol
 

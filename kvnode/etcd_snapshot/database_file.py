@@ -3,8 +3,6 @@
 Invariant: `check` detects truncation and any changed byte.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

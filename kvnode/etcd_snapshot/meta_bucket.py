@@ -6,8 +6,6 @@
 - storageVersion: such as 3.7.0
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 

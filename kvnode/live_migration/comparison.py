@@ -13,8 +13,6 @@ Invariants:
   3. A comparison that could not be made counts neither as a match nor as a difference.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import closing

@@ -24,8 +24,6 @@ then, it may read `setup` and `record`, which hold no values, and write to `move
 Invariant: a stage is durable before the migrator acts on it.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import json
@@ -35,7 +33,7 @@ from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from io import FileIO
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from kvnode.base.errors import ArgumentError, CallerError, CorruptionError, require_format
 from kvnode.base.files.atomic_file import atomic_file, fsync_dir, rename_durably
@@ -163,7 +161,6 @@ class Evidence:
     tokens: list[str]
 
 
-File = TypeVar("File", Setup, StageRecord, MigrationProgress, Evidence)
 _FILE_NAMES: dict[type, str] = {
     Setup: "setup",
     StageRecord: "record",
@@ -241,7 +238,9 @@ class MigrationDirectory:
     def _path_of(self, kind: type) -> Path:
         return self._move / _FILE_NAMES[kind]
 
-    def maybe_read(self, kind: type[File]) -> File | None:
+    def maybe_read[File: (Setup, StageRecord, MigrationProgress, Evidence)](
+        self, kind: type[File]
+    ) -> File | None:
         path = self._path_of(kind)
         try:
             values: dict[str, Any] = json.loads(path.read_bytes())
@@ -259,7 +258,9 @@ class MigrationDirectory:
         except (ValueError, TypeError, KeyError, AttributeError) as error:
             raise CorruptionError(f"{path} is corrupt ({error})") from None
 
-    def read(self, kind: type[File]) -> File:
+    def read[File: (Setup, StageRecord, MigrationProgress, Evidence)](
+        self, kind: type[File]
+    ) -> File:
         if content := self.maybe_read(kind):
             return content
         raise CallerError(
@@ -267,7 +268,7 @@ class MigrationDirectory:
             "`kvnode migrate --follow`"
         )
 
-    def write(self, content: File) -> None:
+    def write[File: (Setup, StageRecord, MigrationProgress, Evidence)](self, content: File) -> None:
         """Durability: on return."""
         values = asdict(content)
         values |= {"checksum": short_hash(json.dumps(values)), "version": VERSION}

@@ -30,8 +30,6 @@ Invariants:
      it sends a request that etcd does not know.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Iterator

@@ -18,8 +18,6 @@ Invariant: a response of etcd never counts as a decision. Only the committed Raf
 that etcd confirms may have come after an Abort, and one that times out may still be committed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterator
 from queue import SimpleQueue

@@ -25,8 +25,6 @@ Invariants:
      that kvnode's final pod uses too.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -11,8 +11,6 @@ of the cluster serves meanwhile. In a migration all members change at once, so h
 Invariant: no check disturbs etcd, or writes outside the folder of the waiting node.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -11,8 +11,6 @@ closes: its version, its first problem, and its quota. For example: "0.6.0\\n\\n
 Invariant: only a complete answer counts as ready.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -36,8 +36,6 @@ Invariants, which tests/unit/live_migration/test_model.py checks in every order 
      members that had cut over may have started their etcd again, and committed that entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from enum import Enum, StrEnum, auto

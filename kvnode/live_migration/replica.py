@@ -11,14 +11,11 @@ Invariants:
   2. One thread at a time uses the database. One applies entries, and another compares with etcd.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import Lock
-from typing import TypeVar
 
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
@@ -57,8 +54,6 @@ FIRST_SEGMENT_BYTES = 4 * MIB
 SKIPPED_TERMS = 100
 """Each response has the Raft term, and no client may see it go back. The replica may end in term 7,
 while etcd reaches term 9 in the elections during its stop. So kvnode starts from term 107."""
-
-Result = TypeVar("Result")
 
 
 def require_room(path: Path, size: int = 0) -> None:
@@ -158,7 +153,9 @@ class Replica:
             lambda machine: not self._keeps_history and machine.free_some(FREED_RECORDS)
         )
 
-    def _write(self, transaction: Callable[[Machine], Result], log_bytes: int = 0) -> Result:
+    def _write[Result](
+        self, transaction: Callable[[Machine], Result], log_bytes: int = 0
+    ) -> Result:
         """Runs a transaction. If the memtable has no room for it, flushes and runs it again."""
         flusher = self._database.flusher
         with self._lock:

@@ -10,8 +10,6 @@ Invariant: a difference is stored, and blocks the cutover even if later writes h
 the key makes the stores equal again, but kvnode would still execute that kind of write differently.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

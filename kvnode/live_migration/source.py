@@ -7,8 +7,6 @@ Invariant: the file `setup` is written last. A migrator takes it as the sign of 
 so an interrupted import begins again.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -17,8 +17,6 @@ For example, this machine has voted, and its etcd has died before the decision. 
 Invariant: it advises lifting the fence only if no kvnode can have had a quorum.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import replace

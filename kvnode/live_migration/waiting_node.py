@@ -18,8 +18,6 @@ Invariants:
      forks afterwards.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

@@ -6,8 +6,6 @@ No method waits for the server. A connection that fails ends its calls with an e
 the target's next endpoint. Only the loop's thread uses it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

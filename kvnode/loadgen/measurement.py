@@ -8,8 +8,6 @@ The send loop has a thread of its own. The caller's thread records its samples a
 third thread talks to the store about the quota and the login. So the loop waits for neither.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import threading

@@ -13,8 +13,6 @@ Invariants:
   5. Keys are written only through endpoints that were seen to belong to one cluster.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import time

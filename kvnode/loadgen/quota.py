@@ -12,8 +12,6 @@ Invariants:
      runs that claim at once, at least one sees the other.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import time

@@ -6,8 +6,6 @@ never sent. Those count in the latencies with the time that they waited. Otherwi
 stalls would look fast. The totals called ALL leave out watches and compactions.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from itertools import compress

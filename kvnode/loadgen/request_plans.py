@@ -6,8 +6,6 @@ they share the workload's rate by their weights.
 The same seed gives the same plan, so all targets get the same requests.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator, Mapping
 from math import ceil

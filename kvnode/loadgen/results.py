@@ -6,8 +6,6 @@ on each *target*, which is a cluster. A *sweep* searches for the highest load th
 With several numbers of clients, a workload has a case for each of these *concurrency levels*.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import platform

@@ -6,8 +6,6 @@ called a *sweep*. A load passes if it meets the *objectives*, such as p99<10ms.
 A machine's speed drifts. So the targets alternate, in the opposite order in every other round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Nothing here fails a run. What can't be read is reported as unknown, never as zero.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor

@@ -8,8 +8,6 @@ Kubernetes cluster: with 500 nodes, "0.1 per node" is 50.
 After reading, durations are in seconds, sizes in bytes, and rates per second.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping
 from math import ceil

@@ -3,8 +3,6 @@
 Invariant: `decode` returns a payload that has passed its `check`, or raises DecodeError.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from struct import Struct
 from typing import ClassVar, Self, dataclass_transform

@@ -24,8 +24,6 @@ Frames on different links have no order, also relative to the shared counters. L
 frames. A peer that reconnects sends HELLO, and the caller decides what to resend.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from kvnode.net.process_links import GONE, LinkMessage, Peer

@@ -1,7 +1,5 @@
 """Opens the listening sockets for client and peer URLs, and peeks into their connections."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

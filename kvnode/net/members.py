@@ -20,8 +20,6 @@ Worked example, member 1 "a" at http://h:1: `0a 11 08 01 12 01 61 1a 0a 68747470
 with the lengths 0x11 of the member and 0x0a of the URL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntEnum
 from typing import NamedTuple

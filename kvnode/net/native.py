@@ -22,8 +22,6 @@ HELLO and HELLO_OK are encoded by base/wire/protobuf_wire.py, because the client
 the protobuf library.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from dataclasses import dataclass, field

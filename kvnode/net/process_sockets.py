@@ -24,8 +24,6 @@ Invariants:
      process as GONE when a new one opens.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -7,8 +7,6 @@ Invariants:
      wait finds it later. A failure replaces no answer.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import socket

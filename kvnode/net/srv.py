@@ -1,7 +1,5 @@
 """Looks up DNS SRV records, from which a new cluster learns its members."""
 
-from __future__ import annotations
-
 import copy
 
 from kvnode.base.errors import ConfigError
@@ -24,7 +22,7 @@ def lookup(service: str, domain: str) -> list[tuple[str, int]]:
         resolver = copy.copy(get_default_resolver())  # the application may use it too
         resolver.timeout = QUERY_SECONDS
         records = resolver.resolve(name, "SRV", lifetime=LOOKUP_SECONDS)
-    except (NXDOMAIN, NoAnswer):
+    except NXDOMAIN, NoAnswer:
         return []
     except DNSException as error:
         raise ConfigError(f"the DNS records of {name} can't be read: {error}") from None

@@ -4,8 +4,6 @@ Each message is written once, with flags. A program then reads `max_deletes=3` w
 command reads `--max-deletes 3`. Commands in backticks and the flags of the node stay as they are.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -1,7 +1,5 @@
 """The rules for keys: which ones belong to a target, and how they are printed."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Sequence

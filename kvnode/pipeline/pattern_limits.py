@@ -1,7 +1,5 @@
 """Limits the work that patterns can cause, because a pull request can set them in .kvnode.yml."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Collection

@@ -4,8 +4,6 @@ A hint such as "/shop/ has 3" needs a count. The user may lack the permission to
 hint is then omitted, and the command continues.
 """
 
-from __future__ import annotations
-
 import warnings
 from contextlib import suppress
 

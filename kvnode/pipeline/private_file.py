@@ -1,7 +1,5 @@
 """Writes a file that may hold secrets: an export, a saved plan, or the skipped records."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ folder secrets/, and a prune would delete it. This module has the rule's one err
 patterns it covers.
 """
 
-from __future__ import annotations
-
 from kvnode.pipeline.errors import OptionError, one_line
 
 OPTIONAL = "optional:"

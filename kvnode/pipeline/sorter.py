@@ -4,8 +4,6 @@ Items are sorted in *runs* of bounded size, which wait in a *spool*, a temporary
 `finish` merges them. An item is encoded once, when it is added, and stays so in the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain
 

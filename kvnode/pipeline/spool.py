@@ -6,8 +6,6 @@ encoded and decoded in one call.
 The file has no name and mode 0600, so secrets stay private and kill -9 leaves nothing behind.
 """
 
-from __future__ import annotations
-
 import os
 import weakref
 from collections.abc import Callable, Iterable, Iterator

@@ -4,8 +4,6 @@ Authors and messages come from whoever wrote to the store. So each text is one h
 user's name can pass for an address, an expiry or a message. A missing stamp is "unknown".
 """
 
-from __future__ import annotations
-
 import re
 
 from kvnode.base.text.times import format_iso, format_time

@@ -3,8 +3,6 @@
 The store is a cluster, or an `Excerpt`: the keys of one prefix, loaded from a backup archive.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor

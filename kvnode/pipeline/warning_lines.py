@@ -4,8 +4,6 @@ A dump or a prefix with leased keys can cause the same one hundreds of times. Pr
 they would hide the others.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from kvnode.pipeline.errors import one_line

@@ -13,8 +13,6 @@ their bytes.
    output refuses to load with an older protobuf package, whereas this works with any version.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf import descriptor_pool, message_factory

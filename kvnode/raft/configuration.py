@@ -30,8 +30,6 @@ Bytes of a change, version 2:
 ```
 """
 
-from __future__ import annotations
-
 import struct
 from enum import IntEnum
 from typing import Final, NamedTuple

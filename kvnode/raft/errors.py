@@ -4,8 +4,6 @@ A refused proposal was not appended, so it is safe to propose it again. Programm
 assertions that name the broken invariant.
 """
 
-from __future__ import annotations
-
 from kvnode.base.errors import CallerError, DiskError, PeerError
 from kvnode.base.integer_types import MemberID
 

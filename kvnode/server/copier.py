@@ -18,8 +18,6 @@ Invariants:
   5. The read transaction has ended before the outcome is sent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -144,7 +142,7 @@ def _data_file(source: Path) -> Path:
     return source / DATA if is_folder(source) else source
 
 
-def _chunks(source: Path) -> Generator[memoryview, None, None]:
+def _chunks(source: Path) -> Generator[memoryview]:
     """Yields the bytes of a copy. A chunk is valid until the next one is requested."""
     read_end, write_end = os.pipe()
     with contextlib.suppress(OSError):  # this user's pipes may have reached their limit

@@ -9,8 +9,6 @@ Invariants:
   3. The kernel sends a child SIGKILL when the supervisor exits, for whatever reason.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

@@ -11,8 +11,6 @@ Invariants:
      ZeroMQ's descriptors are edge-triggered.
 """
 
-from __future__ import annotations
-
 import signal
 import socket
 from collections.abc import Callable

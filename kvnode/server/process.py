@@ -1,7 +1,5 @@
 """What all processes of a node share: paths, their context, exit statuses, and the first steps."""
 
-from __future__ import annotations
-
 import os
 import signal
 from dataclasses import dataclass, field

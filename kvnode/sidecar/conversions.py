@@ -4,8 +4,6 @@ Jinja2's own `int` and `float` turn bad input into 0. These raise UnfitValueErro
 template gives a default. No message shows the value, which may be secret.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

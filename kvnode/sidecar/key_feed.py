@@ -1,7 +1,5 @@
 """Feeds `kvnode render` from a mirror: a local copy of a prefix that a watch keeps current."""
 
-from __future__ import annotations
-
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.recipes.mirror import AsyncMirror
 from kvnode.client.recipes.mirror_cache import Contents

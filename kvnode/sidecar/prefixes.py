@@ -1,7 +1,5 @@
 """Reads the prefixes of `kvnode exec` at one revision."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Sequence
 

@@ -4,8 +4,6 @@ Python's spelling, such as True, None or ['a'], is valid in hardly any file of s
 other than text are printed as JSON, and those without a spelling are an error.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, MappingView
 from functools import wraps

@@ -12,8 +12,6 @@ Invariants:
      several files are reloaded only after an update that has succeeded.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

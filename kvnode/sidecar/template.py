@@ -4,8 +4,6 @@ A template reads keys through functions. With a mapping, Jinja2 would answer a m
 "items" with the method of that name. Bytes that are not UTF-8 reach the output unchanged.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -4,8 +4,6 @@ Rendering reads no file, so a half-edited template can't go live when a key chan
 computes the name of a file, as in `{% include key("kind") ~ ".j2" %}`, its whole folder is read.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import MutableMapping

@@ -8,8 +8,6 @@ For example, `{% if key("debug") %}` gets a filter around `key("debug")`. The fi
 on. For "false" it raises an error that advises `| bool`, instead of turning debugging on.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection
 from decimal import Decimal

@@ -4,8 +4,6 @@ Below the prefix /shop/, the key /shop/db/max-size becomes DB_MAX_SIZE. With `ke
 slashes change, and it becomes db_max-size.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import defaultdict

@@ -21,8 +21,6 @@ Invariants:
   3. After `wake` returns a revision, `due` is NEVER until `done` is called.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 HOUR = 3600.0

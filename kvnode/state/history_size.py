@@ -10,8 +10,6 @@ Invariants:
      that the next few writes need no further compaction.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

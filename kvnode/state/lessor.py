@@ -40,8 +40,6 @@ Invariants:
 The caller confirms leadership and sends the responses. The gateway enforces the minimum TTL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

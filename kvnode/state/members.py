@@ -16,8 +16,6 @@ Invariants:
   5. A store ID stays until a recovery drops it. A restore starts with a new table, which has none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ The alarm is cleared only once deletes and compaction have brought the live byte
 QUOTA_CLEAR_PART of the quota. This keeps it from flapping when the store is near its limit.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode._core.mvcc.meta_values import alarm_rows

@@ -8,8 +8,6 @@ _core/auth/records defines their layouts. The store finds flipped bits by its ch
 looks for records that are lost or were written wrongly.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 

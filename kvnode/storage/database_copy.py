@@ -20,8 +20,6 @@ Invariants:
      truncated, and its reader table is not given to another generation.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import ExitStack

@@ -18,8 +18,6 @@ example, with a table of 100 MB and an expected time of 30 s, writes may add 20 
 Invariant: while the table has free space, tokens keep arriving, however long the flush takes.
 """
 
-from __future__ import annotations
-
 from kvnode.base.limits import KIB
 
 BURST_PART = 0.2

@@ -25,8 +25,6 @@ Example, without the CRC: index 300 in term 2, 65,536 bytes
     4b564e464c555348 05000000 2c01000000000000 0200000000000000 0000010000000000
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from pathlib import Path

@@ -27,8 +27,6 @@ Invariants:
 Another process writes the copy (storage/database_copy).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from contextlib import closing, suppress

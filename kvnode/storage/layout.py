@@ -21,8 +21,6 @@ state/
   outgoing/      snapshots for other members (storage/snapshot/send)
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

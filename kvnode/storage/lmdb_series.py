@@ -17,8 +17,6 @@ Invariant: a file belongs to a series only if both meta pages say so. So a singl
 passes for another series.
 """
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 from typing import NamedTuple

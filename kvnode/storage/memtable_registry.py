@@ -17,8 +17,6 @@ Invariants:
  R2 Only the process that holds the writer's lock changes the list.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import socket

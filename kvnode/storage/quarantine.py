@@ -22,8 +22,6 @@ Invariants:
 To end a quarantine by hand when no healthy member is left, stop the node and remove the file.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from io import FileIO
 from pathlib import Path

@@ -24,8 +24,6 @@ Invariants:
 The databases of a stopped node are opened with their own `lock.mdb`, under exclusive locks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Sequence

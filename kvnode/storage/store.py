@@ -15,8 +15,6 @@ Invariants:
      use.lock exclusively until then, so no reader misses them.
 """
 
-from __future__ import annotations
-
 import fcntl
 import shutil
 from collections.abc import Callable
@@ -361,7 +359,7 @@ def open_database(
                 use.close()
                 raise DiskError(f"{folder}: no node has it open for writing through {via}")
             return open_lmdb(folder, use, quota_bytes, via, readonly=True), generation
-        except (FileNotFoundError, DiskError):
+        except FileNotFoundError, DiskError:
             # The applier may have switched generations and deleted the folder in the meantime.
             if current_generation(root) == generation:
                 raise

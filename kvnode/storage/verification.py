@@ -12,8 +12,6 @@ Invariants:
      applier deletes it early if its space is needed (server/applier/scrub_job).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

@@ -6,8 +6,6 @@ test runs once with `etcd` and `etcdctl` linked to kvnode. It also runs with the
 prove that the manifest is correct.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -5,8 +5,6 @@ faults. At the end, the history is checked, the members' states are compared, an
 fault tests in this folder are built on it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

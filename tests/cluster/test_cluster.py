@@ -1,7 +1,5 @@
 """Tests a cluster of three real members, including crashes of members and single processes."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

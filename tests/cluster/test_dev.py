@@ -1,7 +1,5 @@
 """Checks that `kvnode dev` starts a cluster, reports its events, and leaves no process behind."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`kvnode top` and `kvnode limit` on real members, with several gateways and all protocols."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs each test in in_manifests in its own network, mount and PID namespaces."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

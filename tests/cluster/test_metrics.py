@@ -3,8 +3,6 @@
 docs/reference/metrics.md lists the metrics that kvnode omits, with the reasons.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -3,8 +3,6 @@
 Waits and lost leases depend on the machine's load, so only the benchmark judges them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The largest publication is replicated whole, while another client writes leased keys."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A member that has fallen behind doesn't judge the quota by the state that it last saw."""
 
-from __future__ import annotations
-
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The metrics port of a member that does not serve clients yet."""
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import Iterator

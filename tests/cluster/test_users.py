@@ -3,8 +3,6 @@
 The peer traffic and the data directories are searched for leaked passwords and tokens.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

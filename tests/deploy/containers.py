@@ -5,8 +5,6 @@ own in the cache, so a second run repeats only the steps whose inputs have chang
 in a private network namespace, which also holds the bridges and the published ports.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -5,8 +5,6 @@ only the command that `make run` asks for. The machine is awkward on purpose: se
 `AWKWARD_SHELL`. This program needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import filecmp
 import os

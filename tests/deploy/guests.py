@@ -8,8 +8,6 @@ Emulation is about twenty times as slow as the host. It shows what is right, but
 A power cut loses the guest's page cache. It loses no write that has reached the disk.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import re

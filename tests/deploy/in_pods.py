@@ -3,8 +3,6 @@
 pytest does not collect this file. test_chart_pods runs each test in its own network namespace.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

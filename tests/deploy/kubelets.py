@@ -1,7 +1,5 @@
 """A real Kubernetes with kubelets, which kubelets.sh builds on this machine."""
 
-from __future__ import annotations
-
 import os
 import platform
 import shutil

@@ -3,8 +3,6 @@
 There is no kubelet. tests/deploy/pods.py runs the pods instead.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator, Sequence

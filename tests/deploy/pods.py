@@ -5,8 +5,6 @@ as process 1 and as the spec's user, and sees its volumes on a read-only root. I
 it has this checkout. The caller must be inside `netns.inside`.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import re

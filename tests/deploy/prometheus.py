@@ -1,7 +1,5 @@
 """A real Prometheus for tests."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterator, Sequence

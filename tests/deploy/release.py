@@ -1,7 +1,5 @@
 """The release tarball, for tests. KVNODE_TEST_ARCHIVE names one that is already built."""
 
-from __future__ import annotations
-
 import os
 import platform
 from functools import cache

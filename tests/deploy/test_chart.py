@@ -1,7 +1,5 @@
 """Checks the Helm chart's values, and its objects against a real kube-apiserver."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The nodes exist only as objects, and the test reports the pods' status in place of a kubelet.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -3,8 +3,6 @@
 kvnode is also the store of that Kubernetes. A pod writes through the Service until the restore.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

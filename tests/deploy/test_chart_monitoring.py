@@ -4,8 +4,6 @@ The API server has the Prometheus Operator's schemas. The operator itself does n
 `scrape_job` takes its place.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs each test of in_pods in its own network, mount and PID namespaces."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Checks that a release can't be built while a Rust crate lacks its licence text."""
 
-from __future__ import annotations
-
 import sysconfig
 from pathlib import Path
 

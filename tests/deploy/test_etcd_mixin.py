@@ -5,8 +5,6 @@ Prometheus. Both servers have their default flags, except for a small quota. A d
 listed in docs/reference/metrics.md. tests/cluster/test_metrics.py compares types and buckets.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

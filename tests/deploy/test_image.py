@@ -1,7 +1,5 @@
 """Builds the image, and runs it alone, in kubeadm's static pod, with Compose and under systemd."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -3,8 +3,6 @@
 Each has one member. `pytest -s` shows the pauses, as the reports' `gap_seconds`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import partial

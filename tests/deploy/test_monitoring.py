@@ -1,7 +1,5 @@
 """Tests the alert rules and the dashboard with a real Prometheus that scrapes three members."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

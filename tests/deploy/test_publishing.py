@@ -4,8 +4,6 @@ The registry has TLS and a password. Shell functions stand in for GitHub and for
 images have one small layer.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

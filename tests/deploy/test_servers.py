@@ -1,7 +1,5 @@
 """Follows the guides for servers on emulated machines, with real ssh and systemd."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

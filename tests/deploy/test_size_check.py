@@ -1,7 +1,5 @@
 """The chart's check before it goes to three pods, against real members."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ It is read-only, in a folder with a space, and called through a link. The user i
 settings that would break any Python that heeds them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

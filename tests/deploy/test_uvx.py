@@ -1,7 +1,5 @@
 """Runs a node from the wheel through uvx, on a bare Debian without a compiler."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

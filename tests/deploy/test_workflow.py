@@ -1,7 +1,5 @@
 """Checks the GitHub workflows with actionlint."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

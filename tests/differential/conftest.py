@@ -1,7 +1,5 @@
 """Runs the comparisons with and without TLS, because etcd has another HTTP/2 server for each."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.servers.authority import Authority

@@ -1,7 +1,5 @@
 """After a run, no tool may report corruption in the data that the random requests have left."""
 
-from __future__ import annotations
-
 import subprocess
 
 from tests.faults.salvage.sample import Contents

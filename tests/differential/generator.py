@@ -14,8 +14,6 @@ These cases are omitted because they cannot be compared with etcd 3.7.1:
 - Lease expiry. Every lease lasts at least TTL_SECONDS, which is longer than a run.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import NamedTuple

@@ -16,8 +16,6 @@ Invariants, checked as responses arrive (a violation is reported with the status
    at least that of its events.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, field
 from typing import Any

@@ -5,8 +5,6 @@ ONLY_KVNODE_STARTS, and docs/reference/etcd.md lists them. test_addresses.py run
 network namespace, where the ports are free.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 from pathlib import Path

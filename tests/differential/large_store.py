@@ -4,8 +4,6 @@ A Range over a few keys visits each of them. A larger one pauses, skips blocks o
 computes their count at a past revision. The fifty keys of generator.py reach none of that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kvnode.base.codes import Kind

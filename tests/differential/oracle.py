@@ -5,8 +5,6 @@ cannot represent an empty transaction operation, which raises `Unsupported`, and
 gateway's size limits. The test avoids such requests.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvnode.base.codes import STATUS, Kind

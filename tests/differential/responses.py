@@ -1,7 +1,5 @@
 """Prepares responses for a comparison between two servers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import Message

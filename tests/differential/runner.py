@@ -11,8 +11,6 @@ Invariants:
    keys. It also allows the leases that etcd leaves out with keys_only.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Runs the tests of in_addresses.py, each in its own network namespace."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ Every user calls every RPC in the service descriptors. Requests that take keys a
 span, and in each position in a transaction. Random calls then test the Auth service itself.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -4,8 +4,6 @@ KVNODE_SEED=N repeats a run. The harness is tested too: two etcd servers must ag
 of injected error must be detected at the request where it occurs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterator

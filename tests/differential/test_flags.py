@@ -4,8 +4,6 @@ The tables are validated against etcd. It checks all flags before it listens, so
 that is in use and exits within milliseconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -3,8 +3,6 @@
 KVNODE_SEED=N repeats one run. See grpc_history.py.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Ids, sizes, indexes and terms are server-specific, so they are checked separately.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path

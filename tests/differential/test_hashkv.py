@@ -1,7 +1,5 @@
 """Checks that HashKV gives the same CRC as etcd for the same random history."""
 
-from __future__ import annotations
-
 import random
 
 import grpc

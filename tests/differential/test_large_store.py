@@ -1,7 +1,5 @@
 """Compares kvnode with etcd on a store of 30,000 keys. KVNODE_SEED changes the requests."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from pathlib import Path

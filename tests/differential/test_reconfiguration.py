@@ -3,8 +3,6 @@
 etcd counts a member only once it has been connected for 5 s, so the tests wait for each success.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -5,8 +5,6 @@ everything visible on the wire, in JSON or through reflection: names, numbers, t
 oneofs, enums, methods and streaming modes. File names, options and comments may differ.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from typing import Any

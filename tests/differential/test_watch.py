@@ -5,8 +5,6 @@ Each server's events are checked against the full history (tests/oracle/watch). 
 events into responses. Each step waits for all outstanding events. KVNODE_SEED=N repeats a run.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Checks the links in a copy of the manual."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The API consists of the exported names, and of each class and type alias that th
 name. Python discards the docstrings of attributes, so only those are read from the source.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import os

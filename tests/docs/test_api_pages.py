@@ -1,7 +1,5 @@
 """Generates docs/reference/python-api/ from the code. KVNODE_REWRITE=1 updates the pages."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterable

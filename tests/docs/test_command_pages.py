@@ -1,7 +1,5 @@
 """Generates docs/reference/commands/ from the help. KVNODE_REWRITE=1 updates the pages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

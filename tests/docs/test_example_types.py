@@ -1,7 +1,5 @@
 """Checks the Python examples with pyright, whose errors VS Code shows to whoever copies one."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 The tables of RPCs, flags, metrics and thresholds are generated here. KVNODE_REWRITE=1 updates them.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import re

@@ -1,7 +1,5 @@
 """The preamble of a module names no module that is gone."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Generates the tables and example frames of docs/reference/protocol.md from the code."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 import pytest

@@ -3,8 +3,6 @@
 The tarball is tiny, and systemctl only records its calls. tests/deploy has the real ones.
 """
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

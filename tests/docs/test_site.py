@@ -1,7 +1,5 @@
 """Builds a small site with our configuration. `make docs` builds the real one."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

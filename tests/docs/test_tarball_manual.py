@@ -1,7 +1,5 @@
 """The copy of the manual in the release tarball has no dead links."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.docs.links import dead_links

@@ -5,8 +5,6 @@ own, and the comment `<!-- Ctrl-C -->` stops the newest of those. Commands run a
 but with free ports, and with the IDs that earlier commands have printed.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Runs the checks of a binding, which may be that of another version."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

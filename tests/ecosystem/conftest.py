@@ -3,8 +3,6 @@
 Each test module gets fresh servers, and every case runs on all of them. See targets.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

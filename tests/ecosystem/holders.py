@@ -6,8 +6,6 @@ the keys `a` and `b`, and puts `lease/LIBRARY` with a lease of 60 s. It prints `
 their programs open a new one after an error. aetcd has no TLS, so it takes a password instead.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

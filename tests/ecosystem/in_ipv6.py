@@ -1,7 +1,5 @@
 """Runs a binding's example in a network with only IPv6. test_bindings.py builds it beforehand."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

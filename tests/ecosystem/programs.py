@@ -12,8 +12,6 @@ Invariants:
    pinned by go.sum, package-lock.json, Cargo.lock, pom.xml and the requirements files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hashlib

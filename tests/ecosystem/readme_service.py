@@ -1,7 +1,5 @@
 """Checks the service that each binding's README has as its example."""
 
-from __future__ import annotations
-
 import os
 import signal
 

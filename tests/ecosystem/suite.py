@@ -4,8 +4,6 @@ A program prints `ok NAME ...`, `skip NAME: why` or `FAIL NAME: why` for each ca
 `cases N failed M`. Any further lines of a failure are indented.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

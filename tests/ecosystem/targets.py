@@ -1,7 +1,5 @@
 """The servers that the clients run against: etcd and kvnode, with one member and with three."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The Python client and the packages in bindings/: conformance, and their examples."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

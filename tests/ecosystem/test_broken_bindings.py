@@ -1,7 +1,5 @@
 """Puts one bug at a time into the JavaScript binding. The right case must name the right rule."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack

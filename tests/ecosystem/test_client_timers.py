@@ -1,7 +1,5 @@
 """Our clients keep a slow member and leave a frozen one. Their conformance adapters drive them."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

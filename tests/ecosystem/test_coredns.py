@@ -1,7 +1,5 @@
 """Checks that CoreDNS's etcd plugin resolves names from kvnode as it does from etcd."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Runs every command that a single member can serve with etcdctl 3.7.1 and Debian's 3.4."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -3,8 +3,6 @@
 Each cluster has three members. Ids, ports and times are replaced by names before comparing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

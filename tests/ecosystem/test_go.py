@@ -1,7 +1,5 @@
 """Tests Go's clientv3 and its companion packages, also in older versions. See go/suite."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.ecosystem import programs

@@ -1,7 +1,5 @@
 """Java's jetcd; see java/src. (Its own tests start their servers in containers.)"""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import cast
 

@@ -1,7 +1,5 @@
 """The client libraries keep their watches and leases through the events of a cluster's life."""
 
-from __future__ import annotations
-
 import ssl
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Checks that real nginx follows its configuration through `kvnode render`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Node's etcd3; see node/suite.mjs. (Its own tests are not in its package.)"""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.ecosystem import programs

@@ -3,8 +3,6 @@
 Patroni manages two real PostgreSQL servers: a primary and a standby.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

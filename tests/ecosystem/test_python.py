@@ -3,8 +3,6 @@
 They take only one endpoint. In a cluster, that is a follower.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tempfile

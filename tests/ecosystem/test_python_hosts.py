@@ -1,7 +1,5 @@
 """kvnode's own Python client inside uWSGI, gunicorn, gevent and Jupyter."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Checks that etcd's gRPC resolver finds what `kvnode register` and `client.register` announce."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 from kvnode import Client

@@ -1,7 +1,5 @@
 """Tests Rust's etcd-client with our own cases and with its upstream test suite."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

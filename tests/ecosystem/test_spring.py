@@ -3,8 +3,6 @@
 The commands are those of docs/guides/configure-applications.md#configure-spring-boot.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

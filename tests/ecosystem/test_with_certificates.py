@@ -1,7 +1,5 @@
 """Runs the Go, Java, Node and Python clients against servers that require client certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import cast

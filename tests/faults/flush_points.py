@@ -1,7 +1,5 @@
 """The failpoints between a full memtable and the truncation of the WAL."""
 
-from __future__ import annotations
-
 FLUSH_POINTS = (
     "applier:freezing", "applier:tables-sent", "applier:tables-listed", "applier:frozen",
     "applier:flush-written", "applier:flush-committed", "applier:flush-recorded",

@@ -19,8 +19,6 @@ The check counts:
     unknown  requests without a definite outcome (they may or may not have been executed)
 """
 
-from __future__ import annotations
-
 import random
 import threading
 from collections import defaultdict

@@ -3,8 +3,6 @@
 All bugs are compiled into one copy of the repository, and a variable switches one of them on.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -3,8 +3,6 @@
 LMDB gives a new database the machine's page size, up to 32 KiB. Copies of the database keep it.
 """
 
-from __future__ import annotations
-
 import mmap
 import random
 import subprocess

@@ -5,8 +5,6 @@ runs a part of the tests of compiled modules in it. Together they run every test
 sanitized extension. Any sanitizer report is a failure.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import subprocess

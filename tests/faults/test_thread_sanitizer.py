@@ -4,8 +4,6 @@ x86 orders memory so strongly that a missing release or acquire does no harm the
 and the sanitizer finds such a mistake on either.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import shutil

@@ -1,7 +1,5 @@
 """Fuzzes the etcd database reader, which must yield sorted entries or raise CorruptionError."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

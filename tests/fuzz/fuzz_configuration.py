@@ -3,8 +3,6 @@
 The first byte selects the decoder.
 """
 
-from __future__ import annotations
-
 from kvnode.base.errors import DecodeError
 from kvnode.raft.configuration import (
     decode_change,

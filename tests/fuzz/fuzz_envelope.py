@@ -3,8 +3,6 @@
 The first byte selects the parser.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fuzzes the file that records a generation's last flush."""
 
-from __future__ import annotations
-
 from kvnode.base.errors import ConfigError, CorruptionError, NewerFormatError
 from kvnode.storage.flush_position import FlushPosition
 

@@ -1,7 +1,5 @@
 """Fuzzes the HTTP/2 server, which must serve the input or disconnect, using bounded memory."""
 
-from __future__ import annotations
-
 import random
 
 from kvnode.config.memory_plan import GatewayBudget

@@ -3,8 +3,6 @@
 It may refuse more than h11. The first byte is the size of the pieces in which the input arrives.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import h11

@@ -3,8 +3,6 @@
 The first byte chooses the message. The rest is tried both as JSON and as an encoded message.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

@@ -3,8 +3,6 @@
 The first byte chooses the kind.
 """
 
-from __future__ import annotations
-
 from kvnode.base.codes import Code, Kind
 from tests.ext import codec_probe
 from tests.oracle import kv_messages as oracle

@@ -3,8 +3,6 @@
 The first byte chooses the message.
 """
 
-from __future__ import annotations
-
 import re
 
 from google.protobuf.message import DecodeError

@@ -5,8 +5,6 @@ reach the same hash, and must reject malformed input without raising. The first 
 rest is interpreted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import struct
 

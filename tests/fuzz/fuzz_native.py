@@ -1,7 +1,5 @@
 """Fuzzes the native protocol's decoders, which may raise only DecodeError."""
 
-from __future__ import annotations
-
 import contextlib
 
 from kvnode.base.errors import DecodeError

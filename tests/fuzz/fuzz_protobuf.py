@@ -5,8 +5,6 @@ varints and nesting), but never more lenient. If both accept the input, the fiel
 fuzz_watch covers watch requests.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import ANY
 

@@ -1,7 +1,5 @@
 """Fuzzes Raft messages: the input must round-trip or raise DecodeError."""
 
-from __future__ import annotations
-
 from kvnode.base.errors import DecodeError
 from kvnode.raft.codec import decode_message, encode_message
 

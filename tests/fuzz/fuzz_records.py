@@ -1,7 +1,5 @@
 """Fuzzes stored records and index entries. Reading them may raise only CorruptionError."""
 
-from __future__ import annotations
-
 import random
 import struct
 from contextlib import suppress

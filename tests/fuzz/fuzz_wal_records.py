@@ -1,7 +1,5 @@
 """Fuzzes the WAL scanner, find_proof and the record decoders, none of which may crash."""
 
-from __future__ import annotations
-
 import contextlib
 
 from kvnode._core.wal.wal_records import (

@@ -1,7 +1,5 @@
 """Fuzzes WatchRequest: it must decode as in protobuf or be MALFORMED, and never crash the hub."""
 
-from __future__ import annotations
-
 from google.protobuf.message import DecodeError
 
 from kvnode.base.codes import Code

@@ -1,7 +1,5 @@
 """Fuzzes the check of a native client's ZMTP frames, and compares it with the oracle."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from kvnode.base.errors import DecodeError

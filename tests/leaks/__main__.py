@@ -4,8 +4,6 @@ It prints the largest growth between the end of the first third and the end of t
 docs/internals/leaks.md explains the columns.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import shutil

@@ -3,8 +3,6 @@
 The event `merge` has thousands of hours with a few files each. Here an hour has all its 3,600.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 

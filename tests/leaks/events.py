@@ -3,8 +3,6 @@
 A step gets a new number each time. It returns only when it has seen the event happen.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import time

@@ -4,8 +4,6 @@ The first round is for warming up. A buffer that grows once shows in one of the 
 leak shows in both.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The soak's cluster without its slow links, and the clients and tools that the events need."""
 
-from __future__ import annotations
-
 import random
 import tempfile
 from contextlib import ExitStack

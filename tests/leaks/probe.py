@@ -4,8 +4,6 @@ A thread in the process answers each connection to an abstract socket with a `Us
 It needs glibc 2.33.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import json

@@ -3,8 +3,6 @@
 `SEEDED_LEAK` in the environment gives a node two leaks, to show that they are found.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

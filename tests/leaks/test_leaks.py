@@ -1,7 +1,5 @@
 """Shows that `make leaks` finds a leak, and that each of its events still runs."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

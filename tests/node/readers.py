@@ -1,7 +1,5 @@
 """Lists the processes that pin pages of a running node's database, from LMDB's reader table."""
 
-from __future__ import annotations
-
 import ctypes
 
 from kvnode._core.storage import lmdb_store

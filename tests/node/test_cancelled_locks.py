@@ -1,7 +1,5 @@
 """A Lock or Campaign that is cancelled leaves the queue, at any stage and over any protocol."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

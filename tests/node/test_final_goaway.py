@@ -1,7 +1,5 @@
 """A node that stops tells each gRPC client which of its calls have never run."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

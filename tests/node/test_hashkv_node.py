@@ -1,7 +1,5 @@
 """Checks that HashKV on a running node does not depend on the physical state of the database."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

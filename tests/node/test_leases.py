@@ -1,7 +1,5 @@
 """Tests leases on a running node: expiry, restarts, and stalled or killed processes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

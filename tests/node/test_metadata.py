@@ -1,7 +1,5 @@
 """Metadata beside a key, from the client through a node, its snapshots and its backup archive."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import nullcontext
 from itertools import chain

@@ -1,7 +1,5 @@
 """Tests a whole node with each link type, one or two gateways, and a forced read index."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Publish over gRPC and ZeroMQ: permissions, limits, and the largest publication."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import islice
 from pathlib import Path

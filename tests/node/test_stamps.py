@@ -1,7 +1,5 @@
 """Stamps through every port of a node: authors, reads, watches, times, permissions, snapshots."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

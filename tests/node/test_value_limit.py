@@ -1,7 +1,5 @@
 """--max-request-bytes limits a value in every kind of request, but not what is already stored."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 The costs are written out as numbers, so that a change to the log format fails a test.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Reference for _core/mvcc/counts.pyx: decodes TREE_BLOCKS, and recounts it from a history."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from dataclasses import dataclass, field

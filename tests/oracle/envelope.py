@@ -1,7 +1,5 @@
 """Reference implementation of `_core/codec/envelope`, using struct and strict parsing."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

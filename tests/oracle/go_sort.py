@@ -1,7 +1,5 @@
 """Reference implementation of Go's sort.Sort. _core/mvcc/go_sort.pyx describes the algorithm."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

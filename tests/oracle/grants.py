@@ -1,7 +1,5 @@
 """Reference implementation of `_core/auth/grants`, which scans the permissions one by one."""
 
-from __future__ import annotations
-
 
 def permits(
     permissions: list[tuple[int, bytes, bytes]], key: bytes, end: bytes, write: bool

@@ -4,8 +4,6 @@ It has every record that was ever written, so it depends on neither the index no
 collection.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """The JSON mapping of the gateway over protobuf's objects. Google's library writes the bytes."""
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode

@@ -3,8 +3,6 @@
 `History` is also the multi-version store that tests/oracle/ranges.py reads from.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from dataclasses import dataclass, field

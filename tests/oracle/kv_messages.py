@@ -5,8 +5,6 @@ always present, with their default if unset. Repeated fields are lists. A oneof 
 member that is set.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvnode.base.codes import Code, Kind

@@ -9,8 +9,6 @@ uses ignore_value or ignore_lease on it is refused up front, whereas etcd misses
 panics in its apply loop.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The node's side of the native protocol: the inverse of each function in `net/native`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ It does not count keys. It compares the covered keys with their history, which i
 count stands for.
 """
 
-from __future__ import annotations
-
 import re
 
 from kvnode.base.codes import Code

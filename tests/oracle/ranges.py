@@ -1,7 +1,5 @@
 """Reference implementation of ranges.pyx, which follows etcd 3.7's Range step by step."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from kvnode.base.codes import Code

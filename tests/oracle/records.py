@@ -1,7 +1,5 @@
 """Reference implementation of the storage records in _core/mvcc/records.pyx."""
 
-from __future__ import annotations
-
 import re
 import struct
 from dataclasses import dataclass

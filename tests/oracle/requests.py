@@ -5,8 +5,6 @@ request has a `kind` and encodes itself as etcd's message. Only the fields that 
 uses are included. Zero values are omitted as in proto3, so equal values have equal bytes.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, field
 

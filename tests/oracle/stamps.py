@@ -1,7 +1,5 @@
 """Reference implementation of _core/mvcc/stamps and revision_times. It never forgets or merges."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ returns the result groups for the model's own member. A session is a dict of out
 storage, so tests model a crash by copying the model.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Reference implementation of the stores: dictionaries that each transaction copies."""
 
-from __future__ import annotations
-
 
 class OracleTxn:
     """A transaction on copies of the trees, which commit() installs in the store."""

@@ -5,8 +5,6 @@ Both return a code. Only the features that the simulator's clients use are model
 previous keys, and a put on a lease whose other keys need other permissions.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from kvnode.base.codes import USER_NOBODY, Code, Kind

@@ -1,7 +1,5 @@
 """Reference implementation of _core/wal/wal_records, using struct and lists."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 

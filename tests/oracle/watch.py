@@ -5,8 +5,6 @@ once and in whole revisions, with none missing up to the header's revision. `owe
 events that are still outstanding.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvnode.proto import kv_pb2, rpc_pb2

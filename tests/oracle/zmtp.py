@@ -1,7 +1,5 @@
 """A slow, plain version of `server/gateway/native/zmtp`, which looks only at whole frames."""
 
-from __future__ import annotations
-
 from kvnode.server.gateway.native.zmtp import FrameKind
 
 MORE, LONG, COMMAND = 1, 2, 4

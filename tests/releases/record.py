@@ -6,8 +6,6 @@ A release that stores something new adds it here. stored.py describes the files.
 It then runs record_saved.py, for the files that commands save.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import select

@@ -5,8 +5,6 @@
 It replaces the given kinds, or all of them. Never do that for a version that is released.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

@@ -12,8 +12,6 @@ Each also has contents.json: what the store had then, as `contents` returns it. 
 name addresses, so their nodes use fixed ones. record_saved.py writes them.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -12,8 +12,6 @@ Callers: record.py writes these files once, and test_releases.py checks them fro
     expected.json  the results of `replay` and `export`, and conversations: see `play`
 """
 
-from __future__ import annotations
-
 import hashlib
 import tarfile
 from collections.abc import Collection, Iterable, Iterator

@@ -1,7 +1,5 @@
 """A release's database lacks the trees of later formats. Its first writer creates them."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

@@ -3,8 +3,6 @@
 The database, log entries, snapshots, manifests and members' headers have their own such tests.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

@@ -3,8 +3,6 @@
 If one of these tests fails, repair the code. The files in tests/data/VERSION never change.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Today's commands must open, whole, the files that each release's commands have saved."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """`kvnode upgrade finish` on the data directories of earlier releases."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -8,8 +8,6 @@ stored.py covers the database and exported snapshots. The WAL's records, the fil
 native protocol have golden bytes in tests/unit.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 from collections.abc import Iterator
@@ -113,7 +111,7 @@ def _peer_frames() -> Iterator[Sample]:
     yield Sample("peer header", bytes(header))
     for payload in peer_payloads():
         values = [
-            name.encode() if kind == "bytes" else number
+            name.encode() if kind is bytes else number
             for number, (name, kind) in enumerate(payload.__annotations__.items(), 1)
         ]
         yield Sample(f"peer payload {payload.__name__}", payload(*values).encode())

@@ -5,8 +5,6 @@ fails a check. Too little activity is reported, but is no failure. `--jobs` sets
 processes.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

@@ -3,8 +3,6 @@
 It also writes build/sim-coverage/index.html, which shows the others.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from coverage import Coverage

@@ -8,8 +8,6 @@ faults at a bug.
 docs/internals/simulator.md has the results.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import sys

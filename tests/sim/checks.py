@@ -15,8 +15,6 @@ than one that arrived before its request started. With revisions as the order, t
 check of linearizability. `watchers` compares watch events with the same history.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Any
 

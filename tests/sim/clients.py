@@ -9,8 +9,6 @@ Between two requests, a client often moves to another gateway of its member, as 
 connections does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

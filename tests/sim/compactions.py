@@ -5,8 +5,6 @@
   A physical compaction is answered only once they are gone.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvnode._core.shared.counters import READING

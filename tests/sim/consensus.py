@@ -1,7 +1,5 @@
 """What the real consensus gets instead of disks and sockets, and a Raft node that is observed."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Each class replaces the `kvnode/storage` class of the same name. Work that a thr
 a random amount of virtual time, and is lost if the applier exits first.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import nullcontext

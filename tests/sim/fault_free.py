@@ -1,7 +1,5 @@
 """A simulated cluster without faults, which a test drives step by step."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

@@ -5,8 +5,6 @@ overlap. Any real cluster can meet these situations and must survive them, but r
 produce them. `faults` schedules each scenario at its own rate.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

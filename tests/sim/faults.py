@@ -1,7 +1,5 @@
 """Injects faults, maintenance and bursts. The seed decides how often each kind occurs."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Collection
 from functools import partial

@@ -4,8 +4,6 @@ A snapshot file is a sequence of the database's records. The synced part of an i
 survives a power cut. Outgoing files don't survive a restart.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import TYPE_CHECKING

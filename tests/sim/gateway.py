@@ -7,8 +7,6 @@ A member has one to four. Each can be killed, paused or slowed alone, and outliv
 consensus or of the applier.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any

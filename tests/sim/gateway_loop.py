@@ -9,8 +9,6 @@ A real loop decides which sockets to read when the iteration begins, but reads a
 by then. So input that arrives during an iteration sometimes joins it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Deliberate bugs in garbage collection (GC). `bugs` lists and runs them."""
 
-from __future__ import annotations
-
 import math
 
 from pytest import MonkeyPatch as Patch

@@ -13,8 +13,6 @@ A single member has no request timeout. Only this applies to it, and to all othe
    reached it by the end of the stall.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING
 

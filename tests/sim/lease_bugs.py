@@ -1,7 +1,5 @@
 """Deliberate bugs with leases. `bugs` lists and runs them."""
 
-from __future__ import annotations
-
 import itertools
 
 from pytest import MonkeyPatch as Patch

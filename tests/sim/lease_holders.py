@@ -8,8 +8,6 @@ dies.
  - A lease is not reported with much more than its TTL left, nor as alive after its revoke.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING

@@ -11,8 +11,6 @@ revokes, always on that leader's own clock:
    and commits, and all its gateways run.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import Counter
 from dataclasses import dataclass, field

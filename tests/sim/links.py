@@ -4,8 +4,6 @@
 to it. `Net` replaces `net/peers/peer_sockets` on the simulated network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ descriptor was ready, idle work follows. A process that was stopped therefore se
 any timer. Before the loop sleeps, it checks that another turn would find no work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

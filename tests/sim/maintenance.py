@@ -4,8 +4,6 @@ The requests enter at a gateway's `AdminRequests`, as those of etcd's Cluster an
 services do. A member that reports a successful change must have it in its member table.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from kvnode.base.codes import Code

@@ -9,8 +9,6 @@ of the three old voters have synced entries 7 to 9. The leader then commits all 
 So a majority of the old voters is enough for entries 8 and 9, but not for entry 10.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from kvnode.raft.configuration import EMPTY, apply_change, decode_change

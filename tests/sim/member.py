@@ -5,8 +5,6 @@ memory, such as the memtables, and a power cut also loses unsynced writes. Eithe
 product's failpoints. Consensus, the applier and each gateway can also exit on their own.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from collections.abc import Callable

@@ -6,8 +6,6 @@ revision that its member had sent to any client when the read arrived. That cove
 the member has acknowledged. It also applies to Status, to a keep-alive, and to a new watch.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING
 

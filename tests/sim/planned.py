@@ -12,8 +12,6 @@ A gateway has *accepted* a request once it has passed it on to its read, write o
    only if its promotion had not been acknowledged when the request arrived.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Deliberate bugs that only delay requests, so no run with faults notices them."""
 
-from __future__ import annotations
-
 from pytest import MonkeyPatch as Patch
 
 from kvnode.net.frames import Leader

@@ -1,7 +1,5 @@
 """Deliberate bugs in the write path from gateway to leader. `bugs` lists and runs them."""
 
-from __future__ import annotations
-
 import math
 from types import SimpleNamespace
 

@@ -4,8 +4,6 @@ Each gateway has a `View`. `observe` reads through another, in the middle of an 
 `SlowReader` keeps one snapshot open while tables are frozen, flushed and dropped.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

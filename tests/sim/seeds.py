@@ -1,7 +1,5 @@
 """Runs many seeds. This is separate from `__main__` so that worker processes can import it."""
 
-from __future__ import annotations
-
 import multiprocessing
 import time
 from collections.abc import Iterator

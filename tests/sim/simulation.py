@@ -4,8 +4,6 @@
 decides everything, including the cluster's size, the faults and the clients' requests.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import math

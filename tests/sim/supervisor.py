@@ -4,8 +4,6 @@ Each process runs its real handler of SIGTERM. Other faults go on meanwhile, so 
 frozen or crash, and a leader may find no successor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

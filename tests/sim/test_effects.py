@@ -1,7 +1,5 @@
 """Checks that the simulator sends the inputs that docs/internals/simulator.md claims."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.effects import Effect

@@ -1,7 +1,5 @@
 """The server log says why the leader changed. Raft's scripts have the rarer causes."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """A simulated failpoint kills the process that reaches it."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.sim.fault_free import fault_free_cluster

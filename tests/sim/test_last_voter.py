@@ -1,7 +1,5 @@
 """Two voters become one, despite power cuts and slow disks. The one that stays must lead."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Arranges the exact orders of events in which an acknowledged keep-alive could be undone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -5,8 +5,6 @@ call of an interpreted function of kvnode, or of a named tuple's constructor.
 `pytest -s` lists them.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Iterator

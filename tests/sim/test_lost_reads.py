@@ -1,7 +1,5 @@
 """A follower soon repeats a request for a read index, even if no connection reports the loss."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.base.codes import Code

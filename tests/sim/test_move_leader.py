@@ -1,7 +1,5 @@
 """MoveLeader waits until its target is healthy, and clients' writes don't wait with it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Asks the supervisor's question: do the other voters work without this member?"""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Gives the timers unusual settings and misleading evidence, in a cluster without other faults."""
 
-from __future__ import annotations
-
 import struct
 from itertools import count
 from math import inf

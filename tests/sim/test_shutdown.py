@@ -1,7 +1,5 @@
 """A gateway that stops first answers the requests that it has accepted."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.base.codes import Code

@@ -1,7 +1,5 @@
 """Runs simulator seeds and checks that injected bugs are caught. Most seeds run as slow tests."""
 
-from __future__ import annotations
-
 import gc
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """No change of the members or of the leader relies on a member that can't do its work."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Ways to keep a running member from doing its work, until `heal` is called."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from tests.sim.world import MS

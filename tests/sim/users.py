@@ -8,8 +8,6 @@ again at its position in the log. A request that starts after a revocation was a
 come later in the log (`Checks.real_time`), so it can't succeed on any member.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable
 from typing import TYPE_CHECKING

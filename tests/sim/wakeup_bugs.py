@@ -3,8 +3,6 @@
 A timer soon wakes each of these processes, so all responses stay correct.
 """
 
-from __future__ import annotations
-
 from unittest import mock
 
 from pytest import MonkeyPatch as Patch

@@ -11,8 +11,6 @@ missing up to a response's revision, and none at all once the cluster has conver
 unless its gateway has paused for long, or its member has lacked space or installed a snapshot.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from dataclasses import dataclass, field

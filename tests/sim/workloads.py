@@ -3,8 +3,6 @@
 The clients send them instead of their random requests, so they are checked like all others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ All randomness in a run derives from the seed, and nothing reads a real clock. T
 microseconds. Simultaneous events run in the order they were scheduled, so a seed replays exactly.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ a continuous backup and clients of both protocols. The run fails if a response o
 wrong, if something crashed or stopped working, or if memory, files or descriptors keep growing.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import signal

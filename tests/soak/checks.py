@@ -4,8 +4,6 @@ The journal gives the order of all writes. It is not trusted: it must agree with
 a client got, with the members' keys at the end, and with the backup archive.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterator

@@ -14,8 +14,6 @@
 The output of each process is in logs/.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

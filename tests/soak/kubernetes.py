@@ -1,7 +1,5 @@
 """Runs a real API server on the soak's cluster, and uses it."""
 
-from __future__ import annotations
-
 import json
 import random
 import time

@@ -1,7 +1,5 @@
 """The soak's cluster: three members with TLS, CURVE and users, each reached over slow links."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any

@@ -4,8 +4,6 @@ The run is divided into quarters, and the first is for warming up. A level fails
 the last quarter is clearly above that in the second.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 from collections import defaultdict

@@ -5,8 +5,6 @@ A seed fixes the random choices and the number of gateways. The timing, and so t
 between runs.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

@@ -1,7 +1,5 @@
 """Runs a short soak, and shows that each of its checks can fail."""
 
-from __future__ import annotations
-
 import copy
 import os
 from collections.abc import Callable

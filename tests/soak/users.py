@@ -1,7 +1,5 @@
 """The users of the soak's cluster, apart from Kubernetes. They record what they see."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -5,8 +5,6 @@ Compiled code reaches whatever a .pxd file declares directly, and would ignore a
 `from_source` for one test, or with KVNODE_FROM_SOURCE=1 for a whole process.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

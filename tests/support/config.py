@@ -1,7 +1,5 @@
 """Loads a configuration as `kvnode serve` does."""
 
-from __future__ import annotations
-
 from kvnode.config.loader import load_config
 
 # --heartbeat-interval and --election-timeout, as they are used in practice.

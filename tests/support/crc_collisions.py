@@ -4,8 +4,6 @@ Two of them with the same length also have equal CRCs after the same prefix and 
 suffix. So do the records that hold them.
 """
 
-from __future__ import annotations
-
 from kvnode._core.bytes.crc32c import crc32c
 
 CRC_BYTES = 4

@@ -1,7 +1,5 @@
 """Fake readings for /metrics, a parser of its text, and the lists in its reference."""
 
-from __future__ import annotations
-
 import re
 
 from prometheus_client.parser import text_string_to_metric_families

@@ -1,7 +1,5 @@
 """Builds a copy of the repository with AddressSanitizer and UndefinedBehaviorSanitizer."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

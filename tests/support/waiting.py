@@ -1,7 +1,5 @@
 """Waits for a condition. The time limit only ends a test that hangs; it is no check of speed."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Keeps servers out of the unit tests, so that `make check` stays quick."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from unittest.mock import patch
 

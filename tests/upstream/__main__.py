@@ -4,8 +4,6 @@ The run fails if a test fails that tests/upstream/expected_failures.toml doesn't
 listed test doesn't fail. Each test's output is kept in build/upstream/SERVER/SUITE/TEST.log.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Writes the counts of both servers into etcd.md and the README."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from bench.publish import replace_sections

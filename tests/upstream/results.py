@@ -4,8 +4,6 @@ A name has the form SUITE/TEST, followed by /SUBTEST for each level of subtests.
 test's log is its `Origin`, and the rest is its output.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections import Counter

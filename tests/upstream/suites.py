@@ -4,8 +4,6 @@ The tests use fixed ports, write into their working directory, and can hang. So 
 directory, a time limit, and network and PID namespaces, which end with all that it has started.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

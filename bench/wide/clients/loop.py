@@ -1,7 +1,5 @@
 """The Python program of rows.py. It also runs in the peer's environment, which lacks kvnode."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -9,8 +9,6 @@ return EXPECTED keys. The program prints the number of operations, their seconds
 seconds.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Runs a command, checks its output, and returns its cost."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 kvnode's commands use kvnode, and their peers use etcd.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import time

@@ -1,7 +1,5 @@
 """The operations on a whole store, its members and its users."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The interfaces that carry protobuf's bytes: gRPC and ZeroMQ, on the transports of the client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -5,8 +5,6 @@ while the clock runs only the status of a response is checked. Afterwards, `veri
 checks the last response to each request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import cache

@@ -3,8 +3,6 @@
 Responses are parsed here, because h11 would cost the client more than a request costs the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """The operations of the services KV, Watch and Publisher."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from itertools import pairwise

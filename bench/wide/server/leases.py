@@ -1,7 +1,5 @@
 """The operations on leases, and those of the services Lock and Election, which build on them."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An operation of a server, described once for all interfaces."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 

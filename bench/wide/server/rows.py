@@ -1,7 +1,5 @@
 """Combines each operation with the interfaces that offer it, and measures the result."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

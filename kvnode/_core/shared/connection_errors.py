@@ -8,8 +8,6 @@ the server log. Use it for every line that an unauthenticated client can cause, 
 format string.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Each reason names the flag that raises its limit, or else says what the client m
 reason is a constant, because the server log limits the rate of each text.
 """
 
-from __future__ import annotations
-
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.codes import Code

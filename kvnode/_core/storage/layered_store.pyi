@@ -1,14 +1,12 @@
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from mmap import mmap
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
-
-_Result = TypeVar("_Result")
 
 class _Registry(Protocol):
     epoch: mmap
@@ -34,5 +32,5 @@ class LayeredStore(Store):
     def begin_write(self) -> WriteTxn: ...
     def freeze(self, memory_bytes: int = 0) -> None: ...
     def drop_flushed(self) -> Memtable: ...
-    def bypass(self, action: Callable[[], _Result]) -> _Result: ...
+    def bypass[Result](self, action: Callable[[], Result]) -> Result: ...
     def close(self) -> None: ...

@@ -26,8 +26,6 @@ Invariants:
   6. A backup whose manifest is corrupt, lost or in cold storage is listed, and never pruned.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import re

@@ -4,8 +4,6 @@ obstore has one class for most errors, and its first line often says only "error
 The cause is in the server's response, or in the details that follow.
 """
 
-from __future__ import annotations
-
 import re
 from enum import Enum, auto
 from typing import NamedTuple

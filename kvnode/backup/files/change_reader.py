@@ -11,8 +11,6 @@ Invariants:
   3. Files that overlap are compared. So a reader never mixes the writes of two clusters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial

@@ -13,8 +13,6 @@ Invariants:
      small file can't take much memory. The writer pads data that compresses better than that.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ only recipients. Any one of their identities decrypts.
 Invariant: no message shows a private key, even one that was passed in the wrong place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any

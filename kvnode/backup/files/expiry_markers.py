@@ -8,8 +8,6 @@ A marker records when that day began, and survives a restart:
 A timeline's NAME includes its end (`Timeline.name_and_end`), so a later write voids the marker.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -24,8 +24,6 @@ Invariants:
      write, an archiver lists only the small files to see where the timeline ends.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress

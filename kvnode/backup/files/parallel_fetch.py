@@ -1,7 +1,5 @@
 """Fetches several files at once, because an object store takes long for each."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

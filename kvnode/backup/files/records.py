@@ -17,8 +17,6 @@ reader that sees a backup also sees its records, and does not take it for an old
 A reader that knows no records ignores them, so they change no format.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -12,8 +12,6 @@ Invariants:
   3. A download may take any time while bytes arrive.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re
@@ -24,7 +22,7 @@ from datetime import timedelta
 from functools import cache, partial
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import unquote
 
 from kvnode.backup.files.bucket_errors import Failure, cause_of
@@ -51,7 +49,6 @@ UPLOAD_BYTES_PER_SECOND = 64_000
 _PAGE = 1000  # names in one response of S3
 _SILENT_RETRIES = 2  # obstore's own, within a second
 _USE_URL = "give a folder, or a URL such as s3://bucket/folder, gs://bucket or az://container"
-_Result = TypeVar("_Result")
 _Warn = Callable[[str], object]
 _log = logging.getLogger("kvnode")
 
@@ -194,9 +191,9 @@ class Bucket:
         except (BaseError, ValueError) as error:
             raise ArgumentError(f"{url}: {cause_of(error).text}; {_USE_URL}") from None
 
-    def _request(
-        self, verb: str, name: str, send: Callable[[ObjectStore], _Result], upload_bytes: int = 0
-    ) -> _Result:
+    def _request[Result](
+        self, verb: str, name: str, send: Callable[[ObjectStore], Result], upload_bytes: int = 0
+    ) -> Result:
         """Calls `send` until it succeeds (see ATTEMPTS). `verb` and `name` are for messages."""
         seconds = STALL_SECONDS
         # Each timeout needs a client of its own. Doubling keeps their number small.

@@ -19,8 +19,6 @@ Without the first cut, one clock interval would last until Feb 14. The next 40 d
 as having occurred twice, and none of their times could be restored.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import combinations, pairwise
 

@@ -19,8 +19,6 @@ Invariants:
   3. No clock decides anything here.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field, replace
 

@@ -18,8 +18,6 @@ Invariants:
   2. Order comes from numbers and revisions, never from a clock.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import pairwise, zip_longest

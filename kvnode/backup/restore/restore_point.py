@@ -15,8 +15,6 @@ Invariants:
   3. An older snapshot replaces the right one only if it has the same users and roles, or is named.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 

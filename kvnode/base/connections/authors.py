@@ -9,8 +9,6 @@ The connection's author goes into the Raft log with each write. If the request h
 machine puts that user into the stamp instead (`_core/txn/writer`).
 """
 
-from __future__ import annotations
-
 from kvnode.base.connections.source_address import UNIX_HOST, SocketAddress, host_of
 from kvnode.base.limits import NAME_BYTES_MAX
 

@@ -1,7 +1,5 @@
 """The reasons for which OpenSSL refuses a certificate, and what an operator can do about each."""
 
-from __future__ import annotations
-
 NO_ISSUER = 2
 BAD_SIGNATURE = 7
 NOT_YET_VALID = 9

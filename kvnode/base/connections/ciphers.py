@@ -1,7 +1,5 @@
 """Translates the IANA names that --cipher-suites accepts to OpenSSL's names."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 OPENSSL: dict[str, str] = {

@@ -5,8 +5,6 @@
 Each line has a key, optionally followed by a comment. A line that starts with "# " is a comment.
 """
 
-from __future__ import annotations
-
 import re
 
 from kvnode.base.errors import ConfigError

@@ -4,8 +4,6 @@ A certificate is the dictionary that net/tls/certificate_names returns: {"subjec
 "subjectAltName": ...}, in the form of `ssl`'s getpeercert(). It is None if there is no certificate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from ipaddress import ip_address
 from itertools import chain

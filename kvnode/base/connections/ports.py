@@ -8,8 +8,6 @@ sign before the zone, as in http://[fe80::1%25eth0]:2380. Sockets and libzmq tak
 a certificate has fe80::1.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress

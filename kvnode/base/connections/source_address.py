@@ -4,8 +4,6 @@ Unauthenticated clients are served round-robin by source address, so that one ma
 connections can't keep the others out.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv6Address, IPv6Network, ip_address
 from typing import Any
 

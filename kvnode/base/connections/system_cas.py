@@ -5,8 +5,6 @@ any distribution, so those paths don't exist, and it would trust nobody. This mo
 of the common distributions instead.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """TLS settings, in the same form for client and peer connections."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode.base.connections.ports import has_tls

@@ -3,8 +3,6 @@
 Invariant: a reader sees the old contents or the new ones, also after a power cut.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

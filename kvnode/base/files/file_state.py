@@ -1,7 +1,5 @@
 """Detects whether a file has changed since it was last read."""
 
-from __future__ import annotations
-
 import os
 
 

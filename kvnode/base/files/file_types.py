@@ -4,8 +4,6 @@ pathlib and os.path answer False for every error, such as a denied permission or
 caller would then treat intact data as lost, or a marker that protects data as absent.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 
@@ -23,5 +21,5 @@ def is_folder(path: str | os.PathLike[str]) -> bool:
 def _maybe_mode(path: str | os.PathLike[str]) -> int | None:
     try:
         return os.stat(path).st_mode
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None

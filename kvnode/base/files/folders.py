@@ -1,7 +1,5 @@
 """What kvnode may assume about folders that others provide: mount points and temporary folders."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

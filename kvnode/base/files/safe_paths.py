@@ -10,8 +10,6 @@ Invariants:
      after the check has no effect.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -4,8 +4,6 @@ x86-64 has 128 TiB, but many ARM boards have 512 GiB, and `ulimit -v` can set an
 reports the largest free range, so this module tries to map one. That takes no memory.
 """
 
-from __future__ import annotations
-
 import mmap
 import resource
 

@@ -3,8 +3,6 @@
 The build uses this file too (tools/build_jobs.py), so it imports nothing of kvnode.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path, PurePosixPath

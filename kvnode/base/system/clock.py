@@ -1,7 +1,5 @@
 """The real clock and the real source of randomness. The simulator substitutes its own."""
 
-from __future__ import annotations
-
 import os
 import time
 

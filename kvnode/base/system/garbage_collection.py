@@ -1,7 +1,5 @@
 """Saves the time that Python spends searching for reference cycles where there are few."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Gives lines a priority in systemd's journal. Without one, they count as `info`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import TextIO

@@ -1,7 +1,5 @@
 """Reads the memory of the whole machine. base/system/cgroup has the limit of a container."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from pathlib import Path

@@ -8,8 +8,6 @@ to import a module, or to reach a process that has restarted. And libzmq ends th
 no descriptor to accept a connection on a Unix socket.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import resource

@@ -1,7 +1,5 @@
 """Lets requests take precedence over background work."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -9,8 +9,6 @@ supervisor after the fork count as private. An exact figure would make the kerne
 the database.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import resource

@@ -1,7 +1,5 @@
 """Rate-limits the server log: a persistent fault logs the same warning only once a minute."""
 
-from __future__ import annotations
-
 from kvnode.base.system.clock import monotonic_us
 
 REPEAT_US = 60_000_000

@@ -6,8 +6,6 @@ itself. They behave like their namesakes in `os` and `signal`, and raise an OSEr
 call. Every new descriptor is closed on exec.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

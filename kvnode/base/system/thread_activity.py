@@ -8,8 +8,6 @@ An endless loop looks like work, so activity counts as progress only for BUSY_SE
 A request for its stacks wakes even a deadlocked thread, so that wake-up does not count.
 """
 
-from __future__ import annotations
-
 import mmap
 import re
 from collections.abc import Callable, Sequence
@@ -52,7 +50,7 @@ def read_activity(thread: int) -> Activity:
         fields = (folder / "stat").read_bytes().rpartition(b") ")[2].split()
         switches = re.findall(rb"ctxt_switches:\s+(\d+)", (folder / "status").read_bytes())
         state = fields[0]
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return Activity()
     cpu_ticks = fields[11:13]  # utime and stime in proc_pid_stat(5)
     steps = sum(map(int, cpu_ticks + switches))

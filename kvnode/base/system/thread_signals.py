@@ -1,7 +1,5 @@
 """The signals that a background thread blocks. For C threads, see _core/bytes/thread_start."""
 
-from __future__ import annotations
-
 import signal
 
 

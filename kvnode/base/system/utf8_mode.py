@@ -5,8 +5,6 @@ With Latin-1, it could not print a Japanese key, and a password would have other
 UTF-8. Its UTF-8 mode ignores the locale, but can only be chosen when Python starts.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

@@ -1,7 +1,5 @@
 """Parses durations in Go's syntax, for the flags of nodes and clients."""
 
-from __future__ import annotations
-
 import re
 
 _DURATION = re.compile(r"((?<!\d)\d+(?:\.\d*)?|\.\d+)([a-zµ]+)", re.ASCII)

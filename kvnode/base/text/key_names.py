@@ -9,8 +9,6 @@ The slash never changes, and each part between slashes is spelled by itself. So 
 into folders.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NewType
 from unicodedata import combining, is_normalized

@@ -1,7 +1,5 @@
 """Prepares text from outside for a log or a message."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from itertools import pairwise

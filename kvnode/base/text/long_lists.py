@@ -1,7 +1,5 @@
 """Truncates lists of errors for people. A source with a million bad rows has a million errors."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 

@@ -4,8 +4,6 @@ Unlike reprlib, this says how much is left out, and limits a list by the length 
 nested lists don't multiply the size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 STRING_LENGTH_MAX = 200

@@ -4,8 +4,6 @@ The console's `size` in static/parts.js gives the same texts. Only the outputs t
 use its decimal units (cli/output/units.py).
 """
 
-from __future__ import annotations
-
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 

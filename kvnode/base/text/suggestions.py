@@ -1,7 +1,5 @@
 """Finds the name that a user probably meant. No suggestion is better than an unrelated one."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -90,7 +90,7 @@ def _parse_time(text: str, expected: str) -> datetime:
         raise ValueError(f"must have a time zone, as in {start}Z (UTC) or {start}+01:00{quotes}")
     try:
         return datetime.fromisoformat(f"{day}T{clock}{zone.replace('UTC', 'Z')}").astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError("must be a date and a time that exist") from None
 
 

@@ -7,8 +7,6 @@
     grant.read(decode_fields(data)).integer("TTL")      # 60
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 _VARINT = 0

@@ -9,8 +9,6 @@ to be zero. Receivers ignore unknown fields, flags and states. Anything that mus
 therefore needs a new opcode or kind, which an older receiver refuses.
 """
 
-from __future__ import annotations
-
 import struct
 from enum import IntEnum, IntFlag, unique
 from typing import NamedTuple

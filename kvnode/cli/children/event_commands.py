@@ -4,8 +4,6 @@ A signal that ends `watch` also reaches the running command once. `watch` waits 
 starts no other, and then ends as it would have without it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -26,8 +26,6 @@ Invariants:
      `lock` does that before it releases the lock.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import select

@@ -1,7 +1,5 @@
 """Finds and signals the descendants of this process. Without /proc, as on macOS, it finds none."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

@@ -12,8 +12,6 @@ outside it. Whoever got the signal within a moment shows where it was sent:
 Equal signals within that moment count as one. `timeout` sends one to kvnode and one to the group.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal

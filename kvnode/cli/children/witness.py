@@ -3,8 +3,6 @@
 python -m kvnode.cli.children.witness [COMMAND...]
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

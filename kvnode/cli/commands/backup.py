@@ -9,8 +9,6 @@ one.
 Exit status: 0 done and verified; 1 failed, or a backup is corrupt; 128 wrong flags.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

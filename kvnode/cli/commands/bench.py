@@ -7,8 +7,6 @@ compared.
 Shell completion imports this module, so the functions import kvnode.loadgen only when they run.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The `cert` commands. They import `cryptography` only when they run, because it is an extra."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """`kvnode conformance`, which tests a binding of the native protocol."""
 
-from __future__ import annotations
-
 import shutil
 
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault

@@ -3,8 +3,6 @@
 A context is a file in `config_path("contexts")` with one flag per line: endpoints=https://a:2379
 """
 
-from __future__ import annotations
-
 import os
 
 from kvnode.base.files.atomic_file import PART, atomic_file

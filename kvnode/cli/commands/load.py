@@ -4,8 +4,6 @@
 member that gets the request asks the others. One that does not answer causes only a warning.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

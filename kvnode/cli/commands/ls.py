@@ -1,7 +1,5 @@
 """The `ls` command, which lists one level of a folder."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

@@ -13,8 +13,6 @@ After Go, kvnode may have taken writes. So a failure from then on exits with 7 (
 with 1, which tells a script that etcd still serves.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import closing
 from dataclasses import asdict, fields

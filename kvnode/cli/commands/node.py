@@ -1,7 +1,5 @@
 """Commands for nodes on this machine: `serve`, `dev`, `config show`, `zmq-key` and `version`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable

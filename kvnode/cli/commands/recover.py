@@ -1,7 +1,5 @@
 """The `recover` command: makes a cluster writable again after a permanent loss of quorum."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from kvnode.base.errors import KvnodeError

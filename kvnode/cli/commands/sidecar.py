@@ -1,7 +1,5 @@
 """The commands `render`, `exec` and `register`, for programs that know nothing of kvnode."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -1,7 +1,5 @@
 """`kvnode ui`, which serves the console. It imports kvnode.console only when it runs."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """The `upgrade` commands. docs/guides/upgrade.md says how they are used."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvnode.base.codes import Code, Kind

@@ -1,7 +1,5 @@
 """The `verify` and `wal` commands, which inspect the files of a stopped node."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from pathlib import Path

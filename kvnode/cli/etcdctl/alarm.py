@@ -1,7 +1,5 @@
 """The `alarm` commands, compatible with etcdctl."""
 
-from __future__ import annotations
-
 from kvnode.cli.fault import partly_done
 from kvnode.cli.flags import Args
 from kvnode.cli.global_flags import client_command, request

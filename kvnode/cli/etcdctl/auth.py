@@ -1,7 +1,5 @@
 """The `user`, `role` and `auth` commands, compatible with etcdctl, and `kvnode session`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The load uses one connection, with as many concurrent requests as etcdctl has clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

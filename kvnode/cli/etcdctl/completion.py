@@ -4,8 +4,6 @@ shtab generates a static script from all commands and flags, so the shell does n
 kvnode to complete a word.
 """
 
-from __future__ import annotations
-
 import argparse
 
 from kvnode.cli.catalog import COMMANDS, load

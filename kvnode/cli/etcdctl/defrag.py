@@ -1,7 +1,5 @@
 """The `defrag` command, compatible with etcdctl and etcdutl."""
 
-from __future__ import annotations
-
 import time
 
 from kvnode.base.errors import KvnodeError, command_line_text

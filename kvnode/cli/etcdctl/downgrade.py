@@ -1,7 +1,5 @@
 """The `downgrade` commands, compatible with etcdctl."""
 
-from __future__ import annotations
-
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, positional
 from kvnode.cli.global_flags import client_command, request

@@ -1,7 +1,5 @@
 """etcdctl's `endpoint` commands, and our own `status`. They query each member."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor

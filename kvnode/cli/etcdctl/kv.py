@@ -3,8 +3,6 @@
 The `..._body` functions encode a request from the arguments, for the lines of `txn`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """The `lease` commands, compatible with etcdctl. Lease IDs are hexadecimal."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

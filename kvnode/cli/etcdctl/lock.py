@@ -1,7 +1,5 @@
 """The `lock` and `elect` commands. They use etcdctl's keys, so both tools can share a lock."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

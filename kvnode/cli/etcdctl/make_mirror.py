@@ -1,7 +1,5 @@
 """The `make-mirror` command: copies keys to another cluster, then copies every change."""
 
-from __future__ import annotations
-
 import os
 import threading
 from contextlib import suppress

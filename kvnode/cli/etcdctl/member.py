@@ -1,7 +1,5 @@
 """The `member` commands and `move-leader`, compatible with etcdctl. IDs are hexadecimal."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -4,8 +4,6 @@ Snapshots use etcd's format. etcdctl and etcdutl read kvnode's snapshots, and kv
 etcd 3.5, 3.6 and 3.7.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing

@@ -10,8 +10,6 @@
 Double-quoted strings support Go's escapes. Single-quoted strings are literal.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

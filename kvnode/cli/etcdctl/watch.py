@@ -4,8 +4,6 @@ The client's watch delivers each event once, but without the response that carri
 `_PrintedWatch` keeps that response's header, which -w json needs.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator

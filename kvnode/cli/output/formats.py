@@ -4,8 +4,6 @@ JSON omits fields that are zero, except where etcdctl always prints them. A memb
 which etcd does not have, appear only in JSON.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """Formats the load of a cluster for people."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from textwrap import TextWrapper

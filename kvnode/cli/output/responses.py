@@ -4,8 +4,6 @@ Each command defines its own output for -w simple. The other formats are in `for
 imported only when it is needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 

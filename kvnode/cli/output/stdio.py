@@ -1,7 +1,5 @@
 """Writes data to standard output and messages to standard error."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Formats rows as etcdctl does, for the commands that describe a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from kvnode.cli.output.formats import go_text

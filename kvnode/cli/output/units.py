@@ -1,7 +1,5 @@
 """Formats durations and sizes as etcdctl does. kvnode's own outputs use base/text/sizes.py."""
 
-from __future__ import annotations
-
 
 def duration(seconds: float) -> str:
     """Formats seconds as Go does: 4.136439ms, 1.5s, 2m3.5s."""

@@ -1,7 +1,5 @@
 """The last step of `import`, `revert` and `rollback`: writes a plan, and reports the outcome."""
 
-from __future__ import annotations
-
 import signal
 from typing import TYPE_CHECKING, Any
 

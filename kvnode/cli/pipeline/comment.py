@@ -12,8 +12,6 @@ Invariants:
   3. The options are never cut, because a pattern to exclude hides changes.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterator
 from itertools import groupby

@@ -1,7 +1,5 @@
 """The `du` command, which shows what fills a store or a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Prints what the pipeline commands found or did, in the format of -w, and a progress bar."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """The flags that choose an environment of .kvnode.yml, and what commands take from it."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, Any
 

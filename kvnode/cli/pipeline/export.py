@@ -1,7 +1,5 @@
 """The `export` command, which writes the keys under a prefix to a file."""
 
-from __future__ import annotations
-
 import sys
 
 from kvnode.base.system.garbage_collection import rare_garbage_collection

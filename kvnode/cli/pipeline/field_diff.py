@@ -4,8 +4,6 @@ A reviewer relies on the result, so only spacing and the spelling of escapes are
 keep their digits, and an object whose fields have changed their order is shown in full.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The flags that `import`, `diff` and their relatives share."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The commands that tell who changed a key: `history` and `blame`."""
 
-from __future__ import annotations
-
 import sys
 
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS

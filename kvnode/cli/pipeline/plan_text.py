@@ -1,7 +1,5 @@
 """The words for a plan that a terminal and a comment share."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

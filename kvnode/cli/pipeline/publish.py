@@ -1,7 +1,5 @@
 """The commands that read a source: `validate`, `diff` and `import`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Opens and closes what a command works with: its display, and a cluster or a backup archive."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The commands that undo changes: `revert` and `rollback`."""
 
-from __future__ import annotations
-
 import re
 
 from kvnode.base.text.times import format_iso

@@ -1,7 +1,5 @@
 """Builds commands that a user can paste into a shell, above all the one that undoes a write."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterable

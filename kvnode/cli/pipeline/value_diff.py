@@ -3,8 +3,6 @@
 The work is bounded, because a pull request chooses the values.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from difflib import Match, SequenceMatcher, unified_diff

@@ -6,8 +6,6 @@ has two *entries*: the subfolder /a/b/ with two keys, and the key /a/x.
 Invariant: an entry costs at most about one read, however many keys it holds. No value is read.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge

@@ -4,8 +4,6 @@ A store refuses a whole range if one key in it is forbidden. So a user who may r
 folder has to read it in parts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Literal, NamedTuple

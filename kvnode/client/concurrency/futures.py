@@ -1,7 +1,5 @@
 """Timers, and helpers for the futures of calls, which their callers may cancel at any time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

@@ -12,8 +12,6 @@ Invariants:
   4. Python freezes the thread after the exit handlers. Later finalizers must not wait for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import warnings

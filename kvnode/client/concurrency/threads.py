@@ -4,8 +4,6 @@ gevent turns threads into greenlets. asyncio allows one running loop in each rea
 client's loop needs a real thread, while its callers must wait without blocking other greenlets.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import sys

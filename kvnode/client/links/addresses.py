@@ -9,8 +9,6 @@ Invariants:
      So slow DNS delays the first connection, but doesn't prevent it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import Counter, deque

@@ -13,8 +13,6 @@ Invariants:
   3. The unread bytes of a stream are bounded, because `GrpcStream` makes the server wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable

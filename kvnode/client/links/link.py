@@ -5,8 +5,6 @@ picks an endpoint, fails over when that endpoint breaks or is silent, backs off 
 logs in. Bodies are encoded protobuf messages: `messages` encodes them and `results` decodes them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

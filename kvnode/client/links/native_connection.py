@@ -15,8 +15,6 @@ Invariants:
      has proved that it has its key (native_curve).
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import weakref

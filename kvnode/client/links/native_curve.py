@@ -9,8 +9,6 @@ Callers must send nothing else until `check_proof` has accepted the server's fir
 must not let libzmq reconnect, because a proof holds only for one TCP connection.
 """
 
-from __future__ import annotations
-
 import os
 
 import zmq

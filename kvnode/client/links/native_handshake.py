@@ -4,8 +4,6 @@ HELLO is the first message of a native connection. It is repeated on the same co
 session, or to log in again.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from kvnode.base.wire.protocol import VERSION

@@ -10,8 +10,6 @@ request is then resent on a new connection. Its time limit doubles each time, so
 slow on every member still completes.
 """
 
-from __future__ import annotations
-
 from kvnode.base.wire.protocol import Limit, Opcode
 from kvnode.client.concurrency.futures import NEVER
 from kvnode.client.links.link import SILENT_HEARTBEATS, ConnectionLost

@@ -18,8 +18,6 @@ Invariants:
      next request reconnects if the gateway may have dropped the connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Sequence

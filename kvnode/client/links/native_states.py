@@ -10,8 +10,6 @@ An event that a table does not list for a state leaves that state unchanged. Mos
 the gateway, so none of them is an error.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 

@@ -5,8 +5,6 @@ other requests there. So the stream has its own flow-control window, and reports
 has been read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.base.codes import RETRYABLE, STATUS, Code

@@ -13,8 +13,6 @@ Invariants:
   3. No request is sent after one is known to have failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sized

@@ -1,7 +1,5 @@
 """Reads a member's /metrics."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException

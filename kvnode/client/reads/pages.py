@@ -1,7 +1,5 @@
 """Reads a range of any size in pages of bounded size."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from kvnode.base.codes import Grpc

@@ -3,8 +3,6 @@
 Only a progress notification can tell that no further event is stored, so the watch asks for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 

@@ -3,8 +3,6 @@
 A revision passes unchanged, without a request.
 """
 
-from __future__ import annotations
-
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.base.text.times import When, as_time, just_before

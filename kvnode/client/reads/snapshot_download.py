@@ -3,8 +3,6 @@
 Invariant: the file only appears under its name once it is complete, durable and verified.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from pathlib import Path

@@ -5,8 +5,6 @@ ID*, which it reports with the revision for a time (REVISION_AT). `from_upgrade`
 had been serving without one, so older references to it have only its cluster ID.
 """
 
-from __future__ import annotations
-
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.base.wire import protos

@@ -17,8 +17,6 @@ Pointer (RFC 6901): {"a/b": "1"} is the key a~1b with the value "1", including t
 An ordinary put may later add a value that is not JSON. That is read as text.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterable

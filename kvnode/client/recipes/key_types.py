@@ -30,8 +30,6 @@ For example, `a.io/scrape: no` in the second item of the list jobs is the key jo
 with the metadata t1b/.i
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import lru_cache

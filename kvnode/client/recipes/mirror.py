@@ -23,7 +23,7 @@ from collections.abc import AsyncIterator, ItemsView, Iterator, KeysView, Mappin
 from contextlib import suppress
 from functools import partial
 from operator import attrgetter
-from typing import Any, Self, TypeVar, overload
+from typing import Any, Self, overload
 from weakref import WeakSet
 
 from kvnode.base.codes import Kind
@@ -53,8 +53,6 @@ REFRESH_SECONDS = 600.0
 """A cache is written this often without a change, to record that it is still current."""
 MISSED_KEYS_MAX = 10_000
 """The maximum number of keys, created and deleted between two reads, that a reader is told of."""
-
-T = TypeVar("T")
 
 
 class MirrorView(Mapping[Data, bytes]):
@@ -105,7 +103,7 @@ class MirrorView(Mapping[Data, bytes]):
     @overload
     def get(self, key: Data) -> bytes | None: ...
     @overload
-    def get(self, key: Data, default: T) -> bytes | T: ...
+    def get[T](self, key: Data, default: T) -> bytes | T: ...
     def get(self, key: Data, default: Any = None) -> Any:
         """Returns the key's value.
 

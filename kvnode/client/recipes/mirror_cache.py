@@ -16,8 +16,6 @@ Invariants:
   2. A failure to write is logged and never raised, because the mirror itself is still right.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

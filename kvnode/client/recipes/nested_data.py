@@ -6,8 +6,6 @@ A *fault* is the reason why a key can't be represented in a tree, such as db/por
 too.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable

@@ -6,8 +6,6 @@ Invariants:
   2. Only the shell is waited for. A daemon that it has started may keep its output open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -3,8 +3,6 @@
 This module must work without the optional packages, so it uses no YAML parser.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress

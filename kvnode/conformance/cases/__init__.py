@@ -3,8 +3,6 @@
 A case must pass on a slow machine too, where a binding may time out and reconnect at any moment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from importlib import import_module
 from inspect import iscoroutinefunction

@@ -1,7 +1,5 @@
 """Many writes at once, and the limits on them."""
 
-from __future__ import annotations
-
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults

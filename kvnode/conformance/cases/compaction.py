@@ -1,7 +1,5 @@
 """Watches whose history has been compacted."""
 
-from __future__ import annotations
-
 from kvnode.base.codes import Code
 from kvnode.conformance.rules import Rule
 from kvnode.conformance.trial import Trial

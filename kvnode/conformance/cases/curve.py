@@ -4,8 +4,6 @@ A real impostor depends on the contents of the client's memory, so it succeeds o
 server here has the key instead, and withholds the proof. A binding can't tell the two apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import zmq

@@ -8,8 +8,6 @@ injects faults into a proxy between the binding and a real cluster.
 a later step fails, that rule is reported as broken, together with the case's docstring.
 """
 
-from __future__ import annotations
-
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults

@@ -1,7 +1,5 @@
 """Frames, responses and refusals."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kvnode.base.codes import Code, Kind

@@ -3,8 +3,6 @@
 The real TTL is long, and the proxy reports a short one. So no lease expires on a slow machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 from time import monotonic

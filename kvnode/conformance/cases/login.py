@@ -1,7 +1,5 @@
 """Passwords and tokens."""
 
-from __future__ import annotations
-
 from kvnode.base.codes import Code
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults

@@ -4,8 +4,6 @@ It has rounds. Each makes some calls, waits for their replies, and checks them. 
 calls and their faults, but not how they overlap.
 """
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

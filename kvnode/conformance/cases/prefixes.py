@@ -1,7 +1,5 @@
 """A prefix selects exactly the keys that start with it."""
 
-from __future__ import annotations
-
 from kvnode.conformance.rules import Rule
 from kvnode.conformance.trial import Trial
 

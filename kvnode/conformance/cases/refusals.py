@@ -1,7 +1,5 @@
 """How a client must handle retryable and ambiguous errors."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from time import monotonic
 

@@ -1,7 +1,5 @@
 """Each write is executed once, whatever is lost."""
 
-from __future__ import annotations
-
 from kvnode.base.codes import Code, Kind
 from kvnode.conformance import faults
 from kvnode.conformance.faults import OneTimeFault, is_request, is_response, when

@@ -1,7 +1,5 @@
 """Watches that resume after the store was replaced. The proxy changes the responses' headers."""
 
-from __future__ import annotations
-
 from kvnode.base.codes import Kind
 from kvnode.conformance.frames import RESPONSE_TYPES
 from kvnode.conformance.proxy import Fault, Message

@@ -1,7 +1,5 @@
 """A slow link is not a dead one."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from kvnode.base.codes import Kind

@@ -1,7 +1,5 @@
 """A transaction is executed once, and its caller learns which branch it took."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kvnode.base.codes import Code, Kind

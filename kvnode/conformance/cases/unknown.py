@@ -1,7 +1,5 @@
 """What a later version of kvnode may send."""
 
-from __future__ import annotations
-
 from kvnode.base.codes import Kind
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance import faults

@@ -1,7 +1,5 @@
 """A watch reports each event once and in order."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import replace
 

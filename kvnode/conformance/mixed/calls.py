@@ -10,8 +10,6 @@ The library must then not report that the write has failed, unless a refusal is 
 Every written value is unique, so the history shows how often each write was executed.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from dataclasses import dataclass, field
 from random import Random

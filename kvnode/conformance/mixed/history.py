@@ -4,8 +4,6 @@ The replies of the client library under test are judged by them. A read is right
 state since its call began. Every written value is unique, so `by_value` shows a repeated write.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 

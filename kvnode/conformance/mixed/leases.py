@@ -8,8 +8,6 @@ Each has a long TTL of its own, which identifies it in a response. For most, the
 short one. A slow binding may then report a loss, but not again and again while rounds pass quickly.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import count
 from random import Random

@@ -11,8 +11,6 @@ A *label* names a request through all its attempts. It is the tag in a write's v
 Invariant: scripts are finite, so a correct binding always finishes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import defaultdict, deque

@@ -3,8 +3,6 @@
 The *binding*, the client library under test, runs them through a proxy that injects faults.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import Random
 

@@ -11,8 +11,6 @@ independent. They are drawn in a few batches of consecutive rounds, so that more
 the quick noise, but not a slow drift.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 from math import exp, inf, log, pi, sqrt, tan

@@ -3,8 +3,6 @@
 A *relative* objective, such as p99<=+10% or rate>=95%, bounds the ratio to a baseline's figure.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Iterable

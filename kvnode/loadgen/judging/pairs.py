@@ -7,8 +7,6 @@ the names, because a default name is only an address.
 A target and its baseline are a pair in each case that has both, if their workloads are equal.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple

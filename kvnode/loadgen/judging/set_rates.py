@@ -5,8 +5,6 @@ in the round, and too low if the first response takes longer than the warm-up. B
 store that has a high latency, but no backlog.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

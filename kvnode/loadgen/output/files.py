@@ -1,7 +1,5 @@
 """Writes a saved run or a report. Neither has secrets, so they get the usual mode of a new file."""
 
-from __future__ import annotations
-
 import os
 
 from kvnode.base.files.atomic_file import atomic_file

@@ -4,8 +4,6 @@ Names and error messages come from users and servers. They appear only in code s
 a backslash would not keep GitHub from turning @name into a mention, or a URL into a link.
 """
 
-from __future__ import annotations
-
 import re
 
 from kvnode.loadgen.judging.verdicts import Assessment, Verdict

@@ -1,7 +1,5 @@
 """Shows a run in the terminal: a live view on standard error, and the result on standard output."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Sequence

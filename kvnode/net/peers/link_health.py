@@ -24,8 +24,6 @@ Invariants:
   2. Each warning is logged at most once in REPEAT_ROUNDS, however often its fault comes and goes.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

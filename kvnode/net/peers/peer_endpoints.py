@@ -12,8 +12,6 @@ Invariant: `to-N` and `relay` outlive a relay. So its death refuses no connectio
 reported as gone.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

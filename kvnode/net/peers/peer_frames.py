@@ -34,8 +34,6 @@ Payloads:
     LOAD_ANSWER      LoadAnswer
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from enum import IntEnum, unique
@@ -236,7 +234,7 @@ class HashReport(NamedTuple):
 
     def encode(self) -> bytes:
         """Encodes u8 `quarantined`, u64 `applied`, then u64 (index, state hash) pairs."""
-        rows = map(_HASH_ROW.pack, self.hashes.keys(), self.hashes.values())
+        rows = (_HASH_ROW.pack(*row) for row in self.hashes.items())
         return _REPORT.pack(self.quarantined, self.applied) + b"".join(rows)
 
     @classmethod

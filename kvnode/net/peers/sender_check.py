@@ -10,8 +10,6 @@ A *format* is the version of what members store and send, and all write the one 
 member knows, so it may have forgotten votes and entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ it. It is not a member yet, so nobody would dial it. Each request therefore open
 own, and the response comes back on the same connection.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

@@ -15,8 +15,6 @@ Invariants:
   6. A new certificate keeps the hosts of the old one, and its lifetime unless another is given.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterator
 from datetime import UTC, datetime, timedelta
@@ -227,7 +225,7 @@ def _uses_of(certificate: x509.Certificate) -> tuple[x509.ObjectIdentifier, ...]
 def _read_key(path: Path) -> PrivateKey:
     try:
         key = load_pem_private_key(path.read_bytes(), password=None)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         key = None
     if not isinstance(key, PrivateKey):
         raise ConfigError(

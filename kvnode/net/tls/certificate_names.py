@@ -5,8 +5,6 @@ CA:FALSE, or if any part of a name is in Latin-1. So this module decodes only th
 needs. Their layout is in RFC 5280, section 4.1. All functions raise ValueError for malformed ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from ipaddress import ip_address

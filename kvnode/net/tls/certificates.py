@@ -11,8 +11,6 @@ OpenSSL checks signatures, dates and key usage. This module checks revocation as
 serial number, regardless of the list's signer and age.
 """
 
-from __future__ import annotations
-
 import datetime
 import logging
 import os
@@ -23,7 +21,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import product, starmap
 from pathlib import Path
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -419,10 +416,7 @@ def _vouches_for(trusted: x509.Certificate, authority: x509.Certificate) -> bool
     return True
 
 
-_Certificates = TypeVar("_Certificates", bound=Certificates)
-
-
-def wait_for(kind: type[_Certificates], options: TlsOptions) -> _Certificates:
+def wait_for[Loaded: Certificates](kind: type[Loaded], options: TlsOptions) -> Loaded:
     """Loads certificates with retries, since a process may restart while they are being replaced.
     Blocking: up to LOAD_TIMEOUT_SECONDS, then raises ConfigError."""
     until = time.monotonic() + LOAD_TIMEOUT_SECONDS

@@ -4,8 +4,6 @@
 accepts, and it writes the connections' keys to $SSLKEYLOGFILE.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 from functools import cached_property

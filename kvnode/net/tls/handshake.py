@@ -8,8 +8,6 @@ Invariants:
      500 bytes with a chosen elliptic curve.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

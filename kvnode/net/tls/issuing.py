@@ -6,8 +6,6 @@ Invariant: a CA's name and key ID follow from its key. So a renewed CA accepts t
 the old CA accepts the new ones, and no two CAs have the same name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from ipaddress import ip_address

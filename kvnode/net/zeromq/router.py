@@ -14,8 +14,6 @@ Invariants:
   2. A reply is one frame, which must not be empty. Requests may have several frames.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Sockets only work with the copy of libzmq that created them. pyzmq's wheel bundl
 without a header, so this module finds the file in the process's memory map.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 from collections.abc import Callable

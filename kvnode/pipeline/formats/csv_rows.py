@@ -4,8 +4,6 @@ The *header* is the row that names the columns. Above it there may be empty rows
 which fill only their first cell.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Collection, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Decides the format of a file when --format is not given."""
 
-from __future__ import annotations
-
 import os
 import re
 

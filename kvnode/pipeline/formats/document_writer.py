@@ -5,8 +5,6 @@ string, and for Go's parser it can be false. So a text gets quotes if one of the
 type.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Reads the output of `consul kv export` and of `etcdctl get -w json`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

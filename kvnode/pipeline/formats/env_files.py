@@ -5,8 +5,6 @@ is never read. Each part of `cat a.env b.env` may start with a byte order mark (
 skipped at the start of any line that continues no value.
 """
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Iterable, Iterator

@@ -5,8 +5,6 @@ backslashes, comments and indented lines. A value is accepted if it has one plau
 is refused otherwise. %(name)s is text, and [DEFAULT] is a section like any other.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -1,7 +1,5 @@
 """Reads a JSON document. .NET's appsettings*.json may have comments and trailing commas."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@
 exactly, even if they are empty or start with a slash. A key with metadata also has `metadata_b64`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Any
 

@@ -4,8 +4,6 @@ Braces hold only a field's name. There are no expressions or format
 specifications, because the template may come from the .kvnode.yml of an untrusted pull request.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from itertools import islice

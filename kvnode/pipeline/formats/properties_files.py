@@ -1,7 +1,5 @@
 """Reads and writes Java's .properties. In Spring's files, a line `#---` starts another document."""
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """What all readers share: their rows and faults, the limit on expansion, and the ends of values."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Literal
 

@@ -3,8 +3,6 @@
 A field is given as its JSON text, so that a number is never converted: 1.10 keeps its digits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -4,8 +4,6 @@ Spring keeps *profiles* as the documents of one file. Each document names the pr
 for, as in `spring.config.activate.on-profile: docker`. One that names none is for all of them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 

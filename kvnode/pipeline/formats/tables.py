@@ -5,8 +5,6 @@ The fields of CSV are strings. JSON is never converted, so 1.10 keeps its digits
 `Partition` follow a row's own.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter, deque

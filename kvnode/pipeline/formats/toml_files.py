@@ -1,7 +1,5 @@
 """Reads TOML. Integers and dates lose their spelling, and floats their underscores."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections import defaultdict

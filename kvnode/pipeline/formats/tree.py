@@ -6,8 +6,6 @@ keeps its author's spelling. A name keeps its slashes. Aliases share nodes, so c
 you change it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ A node's *depth* counts from the root of its document. It is None outside of doc
 directories above them, and in env and properties files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

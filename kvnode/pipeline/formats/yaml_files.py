@@ -5,8 +5,6 @@ nesting. Some valid YAML is refused here, because its author meant text: `passwo
 anchor for an empty value.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Callable

@@ -11,8 +11,6 @@ fails the first.
 Both sides are sorted by key, so they are compared page by page, and neither must fit into memory.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Names the keys that someone else has changed."""
 
-from __future__ import annotations
-
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.errors import ConflictError
 from kvnode.pipeline.keys import printable

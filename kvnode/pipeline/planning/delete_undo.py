@@ -8,8 +8,6 @@ larger response, so a hint could make the delete fail. Instead they are read aft
 revision before the delete.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode.base import limits

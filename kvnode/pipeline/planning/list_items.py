@@ -5,8 +5,6 @@ and pages/404 a map's entry. A number is an item's if the key's metadata says so
 the stored numbers must count up to it from 0, without a gap.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

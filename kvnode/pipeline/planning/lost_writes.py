@@ -8,8 +8,6 @@ value suggests that the write has failed, but revision 11 shows it. A write is a
 revisions that changed its first key need a look.
 """
 
-from __future__ import annotations
-
 from kvnode.base.errors import CompactedError
 from kvnode.client.client import Client
 from kvnode.client.results import KeyValue

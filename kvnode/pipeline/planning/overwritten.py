@@ -4,8 +4,6 @@ An import overwrites drift. That may be a fix which someone has put by hand duri
 whoever publishes must see its author and its message.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import suppress
 

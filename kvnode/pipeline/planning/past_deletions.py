@@ -5,8 +5,6 @@ Such a key is absent, just as the plan expects. Only the history shows that it h
 for example because the plan was published and reverted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 

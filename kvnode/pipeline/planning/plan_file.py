@@ -17,8 +17,6 @@ the hashes of its stored and its planned state.
 The file is not signed. Whoever can write it decides what is published.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import zlib

@@ -7,8 +7,6 @@ names one, and a key stays as it is if Python reads it as the program's value. I
 lease too, because `nested` also returns the keys of running services.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace

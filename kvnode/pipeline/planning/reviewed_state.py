@@ -17,8 +17,6 @@ was last written before the review must be exactly as the review saw it. If one 
 another cluster.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A key with a lease belongs to a running program, such as the holder of a lock. R
 program, it would stay for ever.
 """
 
-from __future__ import annotations
-
 from kvnode.base.progress import Progress
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.planning.comparison import Comparison, Target

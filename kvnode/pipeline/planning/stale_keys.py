@@ -10,8 +10,6 @@ Any other key that contradicts the source's `Outline` may be someone's data, so 
 Leased and excluded keys belong to someone else. They stay, and the summary names those in the way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain

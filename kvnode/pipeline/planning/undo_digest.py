@@ -12,8 +12,6 @@ not help anyone to guess a value.
 A revert accepts either kind, because a store may have been migrated or upgraded in between.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from hashlib import sha256
 

@@ -15,8 +15,6 @@ Invariants:
      that only adds keys, if someone deletes all of them between the two copies.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ For example, a store without metadata does not remember an import's options: wit
 --lists, hosts/0 and hosts/1 come back as a map instead of a list.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads the records of a snapshot file, for `kvnode du --snapshot`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from kvnode._core.codec.bucket_keys import revision_of_name

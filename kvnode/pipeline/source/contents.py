@@ -1,7 +1,5 @@
 """What the reading of a source gives to the planning of an import."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field

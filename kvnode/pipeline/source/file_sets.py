@@ -1,7 +1,5 @@
 """Reads a source of files, and checks that each file and each option has had its effect."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from dataclasses import replace

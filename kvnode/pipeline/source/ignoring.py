@@ -5,8 +5,6 @@ not enter a folder that is ignored. pathspec also lets a pattern match through a
 with it `env/**` ignores the folder env, and `!env/prod.yml` has no effect.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

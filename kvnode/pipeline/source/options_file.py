@@ -13,8 +13,6 @@ fields of the classes below. None of them names a store, a credential or an outp
 or switches off a check of the files. The time that its patterns may take is limited too.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Any, NamedTuple
 

@@ -7,8 +7,6 @@ Likewise, `admins: [ann]` says that there is no second admin.
 Tables, JSONL and dumps have no tree, and so no outline.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Collection, Sequence

@@ -4,8 +4,6 @@ In a folder, a file's name becomes a part of its keys: `port: 5432` in db.yml gi
 the prefix. A file that is named by itself gives only port.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Names the place of each problem in a source, so that its author can repair them all at once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

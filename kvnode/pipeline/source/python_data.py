@@ -3,8 +3,6 @@
 Data frames and their missing values are recognized without importing their libraries.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -4,8 +4,6 @@
 Spring also ignores the case, hyphens and underscores: its `max-pool` is `maxPool`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from string import punctuation

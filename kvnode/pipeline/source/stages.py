@@ -4,8 +4,6 @@ Rows become records at once, so a source may be larger than the memory. So do se
 layers may still change them. The stages share only the `Allowance`, and the sorter of the records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby

@@ -6,8 +6,6 @@ member that replays its WAL after a crash writes some again, with the same `inde
 Invariant: only the fields in _LINES are logged, so a line never has a password or its hash.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from contextlib import suppress

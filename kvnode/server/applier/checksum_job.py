@@ -5,8 +5,6 @@ _core/state/index_checksums has the steps. This job runs them between batches, w
 nothing ever waits for it to end.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import suppress

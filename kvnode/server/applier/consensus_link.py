@@ -5,8 +5,6 @@ Invariants:
   2. No frame of a connection is delivered after that connection has closed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -33,8 +33,6 @@ or writes through other members, can still outrun a slow copy. The log then grow
 off.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -17,8 +17,6 @@ Invariants:
      dies before the quarantine file is durable.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import os

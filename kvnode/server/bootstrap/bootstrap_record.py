@@ -16,8 +16,6 @@ API server then accepts the same value again and refuses any other, in one atomi
 POST, this also lets RBAC restrict the right to create to one name.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -13,8 +13,6 @@ Invariants:
   4. A missing WAL is not a corrupt one, because its disk may only be unmounted.
 """
 
-from __future__ import annotations
-
 import errno
 from contextlib import closing, suppress
 from pathlib import Path

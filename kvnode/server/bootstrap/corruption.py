@@ -7,8 +7,6 @@ voter would wait for that forever.
 docs/internals/safeguards.md says what happens if each file is corrupt.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from pathlib import Path
@@ -95,7 +93,7 @@ def _is_single_node(layout: NodeLayout) -> bool:
         knows_others = True
     try:
         identity = read_identity_file(layout)
-    except (DiskError, OSError):
+    except DiskError, OSError:
         return len(voters or ()) == 1 and not knows_others
     if voters is None:
         return len(identity["founders"]) == 1 and not identity["joined"] and not knows_others
@@ -110,7 +108,7 @@ def voters_in_log(layout: NodeLayout) -> tuple[MemberID, ...] | None:
     disk = RealDisk()
     try:
         scan = scan_log(disk, layout.wal, index_before_log(disk, layout.wal))
-    except (DiskError, OSError):
+    except DiskError, OSError:
         return None
     scan.close(disk)
     return decode_configuration(scan.state.configuration).voters

@@ -14,8 +14,6 @@ Invariants:
   6. No file gets another owner.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import logging

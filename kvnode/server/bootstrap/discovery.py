@@ -15,8 +15,6 @@ Invariant: every member finds the same list. SRV records contain no names, so me
 DNS have no name until they start and announce it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import socket

@@ -5,8 +5,6 @@ member's directory. A directory also records its own format, and whether the clu
 off.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -4,8 +4,6 @@ A partitioned member campaigns at each election timeout. So a line is repeated o
 or after this member has found a leader. docs/guides/troubleshooting.md explains each line.
 """
 
-from __future__ import annotations
-
 import logging
 
 from kvnode.base.system.repeats import Repeats

@@ -5,8 +5,6 @@ itself, before it has heard from the others. Raft assumes that entries with the 
 are equal, so that entry may hold only what all initial members know.
 """
 
-from __future__ import annotations
-
 from kvnode import __version__
 from kvnode.base import versions
 from kvnode.base.connections.ports import reachable_zmq_urls

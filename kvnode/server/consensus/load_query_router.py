@@ -8,8 +8,6 @@ It needs no leader, and keeps nothing about a query. The gateway that asks has t
 Invariant: a frame from another member goes only to this member's gateways, so it can't loop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.net.frames import Frame, LoadAnswer, LoadQuery

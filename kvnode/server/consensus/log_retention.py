@@ -9,8 +9,6 @@ For example, with a follower that lacks 200 MiB, the leader keeps those, and the
 If it lacks 600 MiB, the leader keeps only 512, and the follower gets a snapshot.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from kvnode.base.failpoint import hit

@@ -7,8 +7,6 @@ interrupted. Frames that arrive earlier are queued and passed to `Consensus` in 
 A QUARANTINED applier has a corrupt database, so the index that it reports may be too low.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Callable

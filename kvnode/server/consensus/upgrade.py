@@ -21,8 +21,6 @@ Invariants:
      too (server/applier/state_writer, net/peers/sender_check).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

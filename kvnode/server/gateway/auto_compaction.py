@@ -8,8 +8,6 @@ It runs in each member's first gateway and compacts only while the member leads.
 through the Raft log like a client's. A restarted gateway starts recording revisions from scratch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Stops a gateway's loop: gracefully at SIGTERM, or at once after an error."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -12,8 +12,6 @@ Invariants:
   3. Nothing is written outside the data directory, which may be a mount point.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

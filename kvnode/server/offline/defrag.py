@@ -8,8 +8,6 @@ Invariants:
   3. The two bindings of LMDB (server/copier) never have a database open at the same time.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack, closing
 from pathlib import Path

@@ -17,8 +17,6 @@ Invariants:
   4. It also drops the store ID (state/members), so the survivor makes a new one when it leads.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress

@@ -4,8 +4,6 @@ Invariant: the database does not change. The entries may be uncommitted, so they
 private memtable that is never flushed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 

@@ -14,8 +14,6 @@ Invariants:
   5. A kvnode that can't read the source refuses the result too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

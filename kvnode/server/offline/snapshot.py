@@ -6,8 +6,6 @@ snapshot has what `kvnode recover` would keep: the database, and all later entri
 Invariant: the database does not change.
 """
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

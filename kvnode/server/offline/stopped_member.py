@@ -8,8 +8,6 @@ Invariants:
   2. The folders are opened at the start, and no link is followed to find those files.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress

@@ -24,8 +24,6 @@ Invariants:
      exited. The others then elect a new one without waiting for the election timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

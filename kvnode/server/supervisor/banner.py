@@ -5,8 +5,6 @@ a JSON log that message is followed by one record with the same facts. The examp
 pasted unchanged.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shlex

@@ -5,8 +5,6 @@ Repeated *faults* of the applier may get its database replaced. *Crashes* in a r
 pause before a restart, for a process that unauthenticated clients can reach or whose disk is full.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

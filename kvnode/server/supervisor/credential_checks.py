@@ -1,7 +1,5 @@
 """Reports unusable certificates and keys before any child starts."""
 
-from __future__ import annotations
-
 import logging
 
 from kvnode.base.connections.curve_keys import read_keys

@@ -4,8 +4,6 @@ So a gateway's restart refuses no connection, all gateways accept from one queue
 is reported before any child starts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -5,8 +5,6 @@ With WatchdogSec=, the service manager also expects heartbeats, and kills a node
 During the start, the node extends TimeoutStartSec= instead.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

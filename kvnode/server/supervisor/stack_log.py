@@ -8,8 +8,6 @@ a program instead, the *reporter*. The reporter also asks the supervisor's child
 stacks, so one signal shows the whole node.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import logging

@@ -11,8 +11,6 @@ Invariants:
   3. A process that /proc says nothing about is taken to make progress.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

@@ -1,7 +1,5 @@
 """Finds the function at an address of a binary."""
 
-from __future__ import annotations
-
 import re
 import struct
 from contextlib import suppress

@@ -7,8 +7,6 @@ Only what a node can't do without belongs here. A side job, such as a metric or 
 kernel, ignores its own failure. tests/faults/machines/test_system_faults.py lists both kinds.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -6,8 +6,6 @@ refuses new data while a delete of all keys, a compaction and a defragmentation 
 docs/internals/disk-space.md.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from enum import IntEnum

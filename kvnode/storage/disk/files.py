@@ -6,8 +6,6 @@ A *checked* file ends with one more line, which has the checksum of its content:
     crc32c 90f599e3
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -3,8 +3,6 @@
 storage/wal/disk defines the interface, and the simulator has another implementation.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -12,8 +12,6 @@ Invariants:
   2. A part always stays, and grows back first. So the next start finds space too.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from contextlib import suppress

@@ -1,21 +1,16 @@
 """A thread that does blocking disk work for an event loop."""
 
-from __future__ import annotations
-
 import os
 import select
 import threading
 from collections import deque
 from collections.abc import Callable
 from queue import SimpleQueue
-from typing import Generic, TypeVar
 
 from kvnode.base.system.priority import lower_thread_priority
 
-Result = TypeVar("Result")
 
-
-class Worker(Generic[Result]):
+class Worker[Result]:
     """Runs jobs in order. A job has an outcome if it raises or returns something other than None.
 
     The descriptor is readable exactly as long as an outcome is waiting to be collected.

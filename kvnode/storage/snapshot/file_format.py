@@ -19,8 +19,6 @@ Worked example, a database of 4096 zero bytes, index 5, term 2, cluster 1, file 
 `4b564e534e415031 04000000 8941f998`, the five numbers, `00000000 fd2bd877`.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Role: all disk access of server/consensus/catch_up. The simulator has an in-memory replacement.
 """
 
-from __future__ import annotations
-
 import shutil
 from dataclasses import dataclass
 from pathlib import Path

@@ -23,8 +23,6 @@ Invariants:
   3. There is at most one folder. Starting another file removes the previous one.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

@@ -14,8 +14,6 @@ Invariants:
   4. The index and the term are read from the copy, because the database changes meanwhile.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import closing, suppress

@@ -5,8 +5,6 @@ Only `DiskWriter` and `BackgroundJob` run in the background, so the WAL itself h
 or randomness.
 """
 
-from __future__ import annotations
-
 from collections.abc import Buffer, Callable
 from typing import Any, Protocol
 

@@ -35,8 +35,6 @@ Snapshot (kind 5; header: index = S, term = S's term):
 Configuration (kind 4; header: index = the entry that created it): the caller's bytes, unchanged.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A client that keeps reading from one member, to notice a stale read."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Real clusters keep their leader while they are busy, and work with the timings in common use."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterator

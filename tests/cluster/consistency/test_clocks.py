@@ -3,8 +3,6 @@
 libfaketime is preloaded to fake the wall clock. The monotonic clock is not changed.
 """
 
-from __future__ import annotations
-
 import platform
 import re
 import subprocess

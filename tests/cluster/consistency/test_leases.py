@@ -1,7 +1,5 @@
 """Checks that leases survive a leader failure, never expire early, and do expire eventually."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

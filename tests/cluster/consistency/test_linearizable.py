@@ -4,8 +4,6 @@ The same calls go to etcd, where the whole member is suspended because it is one
 only the applier is suspended, so the member could respond from its old state.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Iterator

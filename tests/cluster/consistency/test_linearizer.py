@@ -1,7 +1,5 @@
 """Checks that the linearizability checker accepts valid histories and rejects invalid ones."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

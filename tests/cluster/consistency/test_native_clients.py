@@ -1,7 +1,5 @@
 """Tests the native client while members crash, stall or lose their quorum."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

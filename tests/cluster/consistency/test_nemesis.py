@@ -1,7 +1,5 @@
 """Kills and suspends members under load, and checks for lost or repeated writes and stale reads."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

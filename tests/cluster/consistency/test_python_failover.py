@@ -1,7 +1,5 @@
 """Tests the Python client's failover on clusters of kvnode and of etcd."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor

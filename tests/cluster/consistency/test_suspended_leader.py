@@ -4,8 +4,6 @@ A read that started before the suspension proves little. So these tests send rea
 member after the others have acknowledged newer writes, and add them to the checked history.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

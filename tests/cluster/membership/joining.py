@@ -1,7 +1,5 @@
 """Lets a new member join slowly, so that a test can interrupt each step."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path

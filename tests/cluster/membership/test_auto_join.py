@@ -1,7 +1,5 @@
 """Members with --auto-join lose their data directories, and come back without an operator."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator, Sequence

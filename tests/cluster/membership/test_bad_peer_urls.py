@@ -1,7 +1,5 @@
 """A peer URL in the Raft log never stops a member, not even after a restart."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The transfer must survive faults, and the member must then be promoted automatically.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ Scripts parse etcdctl's output, start a member with the printed variables, and w
 as it reports that it is ready.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import subprocess

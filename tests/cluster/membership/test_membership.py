@@ -1,7 +1,5 @@
 """Adds, promotes, updates and removes real members through etcd's API."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

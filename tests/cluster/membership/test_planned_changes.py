@@ -1,7 +1,5 @@
 """The removal and the promotion of a running member fail no request that could have succeeded."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A restored member forms a cluster only with members that restored the same state."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A stale data directory never votes or acknowledges while another member can detect it."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

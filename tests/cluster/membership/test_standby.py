@@ -1,7 +1,5 @@
 """A distant learner never holds up the voters."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from urllib.parse import urlsplit
 

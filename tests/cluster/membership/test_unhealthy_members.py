@@ -1,7 +1,5 @@
 """What real clients are told about an unhealthy member. tests/sim has all kinds of them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import grpc

@@ -1,7 +1,5 @@
 """A member catches up with a leader that is not in its own member table yet."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

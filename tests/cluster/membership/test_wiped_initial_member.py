@@ -3,8 +3,6 @@
 It has forgotten its votes and acknowledgements, so it must refuse to start and explain what to do.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

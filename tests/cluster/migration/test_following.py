@@ -1,7 +1,5 @@
 """Replicates a real etcd through restarts, elections and compactions, and migrates it."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from pathlib import Path

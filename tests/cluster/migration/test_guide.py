@@ -1,7 +1,5 @@
 """Follows the migration and rollback guides, with mTLS and users, while Go clients run."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

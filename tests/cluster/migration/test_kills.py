@@ -1,7 +1,5 @@
 """Kills each program at each step of a migration, and then does what `--status` says."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

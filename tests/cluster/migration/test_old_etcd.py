@@ -1,7 +1,5 @@
 """Migrates a real etcd that is nearly full, has old clients, or was affected by old bugs."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """A node that could not serve blocks the migration. A later failure is recoverable."""
 
-from __future__ import annotations
-
 import re
 import signal
 from pathlib import Path

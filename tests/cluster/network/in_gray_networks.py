@@ -4,8 +4,6 @@ pytest does not collect this file. test_networks runs each test in its own netwo
 tests print their times, which depend on the machine.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

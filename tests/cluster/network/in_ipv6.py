@@ -1,7 +1,5 @@
 """Clusters and clients in networks with IPv6. test_networks.py runs each in its own namespace."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

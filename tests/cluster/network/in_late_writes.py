@@ -3,8 +3,6 @@
 test_networks.py runs each test in a network of its own.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import socket

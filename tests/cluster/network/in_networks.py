@@ -4,8 +4,6 @@ pytest does not collect this file. test_networks runs each test in its own netwo
 (tests/support/faults/netns). Clients can reach every member unless a test hides one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

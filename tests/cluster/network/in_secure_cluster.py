@@ -3,8 +3,6 @@
 A machine is a network namespace with an /etc of its own. Scripts stand in for ssh and systemctl.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -13,8 +13,6 @@ A single TCP connection never behaves like this. Reconnects, parallel connection
 transports can, and Raft must tolerate it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """A malformed frame on the peer port is dropped, and no process exits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

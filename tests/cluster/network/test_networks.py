@@ -1,7 +1,5 @@
 """Runs tests in their own network, mount and PID namespaces, on fast and on slow links."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests peer TLS in real clusters: enabling it, disabling it, and running under faults."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """Checks that duplicated, delayed and reordered peer messages do no harm."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -10,8 +10,6 @@ repairs don't end. The exceptions are the limits in docs/reference/storage-fault
 `Injection` recognises. A seed repeats the choices, but not the timing of the processes.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import signal

@@ -4,8 +4,6 @@ The other two must keep serving, and nothing acknowledged may be lost. The corru
 serve the right data again, or stop and name the remedy.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

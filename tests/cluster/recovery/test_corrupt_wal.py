@@ -1,7 +1,5 @@
 """A member with a corrupt WAL stops or, with --auto-join, replaces itself."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from random import Random

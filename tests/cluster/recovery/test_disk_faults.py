@@ -1,7 +1,5 @@
 """One member's disk fills up, fails or hangs. The others keep serving, and the member recovers."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Callable, Iterator

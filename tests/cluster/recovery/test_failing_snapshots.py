@@ -1,7 +1,5 @@
 """Follows the troubleshooting guide's section on an archiver whose snapshots fail."""
 
-from __future__ import annotations
-
 import re
 import resource
 import shlex

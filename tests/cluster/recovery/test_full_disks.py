@@ -1,7 +1,5 @@
 """Members whose disks fill up report it at once, keep running, and recover by themselves."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a member and the commands do with a file of LMDB's other release series."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from pathlib import Path

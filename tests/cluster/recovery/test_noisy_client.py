@@ -1,7 +1,5 @@
 """The outage guide names a noisy client with one command, and slows only it with one more."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Open and new watches fail with a status that makes clientv3 switch to another me
 switches misses no events.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

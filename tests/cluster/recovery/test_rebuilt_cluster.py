@@ -1,7 +1,5 @@
 """Replaces a cluster machine by machine with an empty one, and follows the errors' advice."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests recovery from a permanent loss of quorum, where one survivor continues alone."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The member must raise an alarm, stop serving, and end up with the same state as 
 keep serving throughout.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The shell blocks run as they are written, with this cluster's addresses, ids and
 the examples. The tests take the steps that the page gives in prose.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

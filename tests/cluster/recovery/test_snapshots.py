@@ -1,7 +1,5 @@
 """Tests snapshot transfers, with crashes, to a member that cannot catch up from the Raft log."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

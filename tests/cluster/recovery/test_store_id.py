@@ -1,7 +1,5 @@
 """A store's ID survives restarts, and is new from the first response after a restore."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

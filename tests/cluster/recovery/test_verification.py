@@ -3,8 +3,6 @@
 The periodic scrub is an hour away in all these tests, so only a priority scrub can find a flaw.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Runs the nodes and the commands of this checkout, or of the previous version."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Three members with short logs, mutual TLS on both ports, and users."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kvnode import Client

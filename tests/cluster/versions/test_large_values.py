@@ -1,7 +1,5 @@
 """A batch of 0.9 can store a value above --max-request-bytes. This version keeps such values."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The Go client has no CURVE. test_last_release.py has the previous version's nodes and commands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

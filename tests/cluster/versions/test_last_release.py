@@ -3,8 +3,6 @@
 A cluster can downgrade until `upgrade finish`. test_upgrade.py shows how the members agree on it.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -1,7 +1,5 @@
 """Kills an etcd cluster under load and migrates it from a majority of its data directories."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 The model replays each entry in its own format, so it checks both formats and the step between them.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -4,8 +4,6 @@ Emulation shows differences in arithmetic, in the sign of `char` and in layouts.
 arm64's weaker ordering of memory.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

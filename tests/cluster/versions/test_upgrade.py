@@ -3,8 +3,6 @@
 The new version is this build with a higher number. test_last_release.py has two real builds.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

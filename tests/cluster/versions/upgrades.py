@@ -1,7 +1,5 @@
 """Runs `kvnode upgrade` in this process, and checks how an old version is refused."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

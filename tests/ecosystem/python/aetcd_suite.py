@@ -1,7 +1,5 @@
 """Tests the APIs of aetcd, without auth. Arguments: HOST PORT MEMBER_COUNT."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

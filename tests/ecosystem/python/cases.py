@@ -1,7 +1,5 @@
 """Helpers shared by the Python suites. See ../suite.py for the output format."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys

@@ -3,8 +3,6 @@
 Most of their tests take an address from the environment; a few use the client's default one.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

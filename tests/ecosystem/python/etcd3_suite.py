@@ -1,7 +1,5 @@
 """Tests the APIs of python-etcd3, without auth. Arguments: HOST PORT MEMBER_COUNT."""
 
-from __future__ import annotations
-
 import os
 import queue
 import sys

@@ -3,8 +3,6 @@
 Its watch parses each HTTP chunk by itself. If that fails, the watch stops without an error.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from base64 import b64encode

@@ -4,8 +4,6 @@ It sends READY without WELCOME. The client's session key is then uninitialized m
 usually zero in a new process. Run the client with `ZEROED_HEAP` to make that certain.
 """
 
-from __future__ import annotations
-
 import ctypes
 import socket
 from contextlib import suppress

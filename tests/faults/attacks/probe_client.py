@@ -4,8 +4,6 @@ The attack tests of both ports end with `Target.check`. It asserts that the gate
 its memory stayed bounded and that the client was served. It also prints the client's p99 latency.
 """
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 import threading

@@ -1,7 +1,5 @@
 """Attacks on the native port. The gateway must survive, bound its memory and serve others."""
 
-from __future__ import annotations
-
 import random
 import struct
 import time

@@ -1,7 +1,5 @@
 """Bad data directories, ports and requests produce a clear error that says what to do."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """An error while serving one connection ends only that connection."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

@@ -1,7 +1,5 @@
 """Small requests that name much data cannot stop other clients or fill the disk."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

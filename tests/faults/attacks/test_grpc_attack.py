@@ -4,8 +4,6 @@ tests/unit/server/gateway/grpc/test_connection.py covers individual HTTP/2 frame
 node must survive the attack, keep its memory bounded and continue to serve another client.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket

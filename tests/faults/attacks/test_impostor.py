@@ -1,7 +1,5 @@
 """CURVE clients against a server that has no key."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

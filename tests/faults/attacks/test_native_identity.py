@@ -1,7 +1,5 @@
 """A native connection can't impersonate another one, whatever routing id it announces."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

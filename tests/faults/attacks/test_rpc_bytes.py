@@ -5,8 +5,6 @@ etcd if it has the RPC. tests/unit/server/gateway/grpc/test_connection covers er
 level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 `why_not` reports what this machine lacks. Only processes of the test's own node are traced.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,8 +1,6 @@
 """The NOSPACE alarm survives restarts, is not proposed twice and clears itself, unless a
 client raised it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

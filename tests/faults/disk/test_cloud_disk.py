@@ -1,7 +1,5 @@
 """The emulated cloud disk counts, evicts and throttles."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from contextlib import ExitStack

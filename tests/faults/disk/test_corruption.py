@@ -1,7 +1,5 @@
 """Both `kvnode verify` and the scrubber of a running node detect flipped bytes in the database."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

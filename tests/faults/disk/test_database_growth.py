@@ -1,7 +1,5 @@
 """A database that starts far too small grows during writes, reads, GC and defragmentation."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

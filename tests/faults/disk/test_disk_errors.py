@@ -4,8 +4,6 @@ After a failed WAL fsync, the node acknowledges nothing more and exits with a me
 disk it refuses writes, serves reads, and recovers automatically when space is available.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """A read that meets corruption starts the scrubber, whose periodic pass is an hour away."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Searches for corruption that `verify` or the scrubber miss. KVNODE_SEED changes the locations."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

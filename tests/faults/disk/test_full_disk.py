@@ -3,8 +3,6 @@
 test_disk_errors has the cases in which the WAL is the first to run out of space.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Iterator

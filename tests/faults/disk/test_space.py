@@ -1,7 +1,5 @@
 """Exceeding the quota raises NOSPACE. Deletes and compaction still work, and the node recovers."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

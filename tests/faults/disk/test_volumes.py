@@ -1,7 +1,5 @@
 """Runs the commands as in a container: not as root, with a read-only root and mounted volumes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 Usage: python seccomp.py SETTING COMMAND...
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import mmap

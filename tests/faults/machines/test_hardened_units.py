@@ -1,7 +1,5 @@
 """A node under the settings that `systemd-analyze security` recommends."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands and nodes take and print the same bytes in every locale."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

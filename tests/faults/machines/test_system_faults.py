@@ -5,8 +5,6 @@ add it to a list here or to REQUIRED_CALLS, and to docs/reference/system.md if i
 The lists also have some calls and files that etcd uses, but can do without.
 """
 
-from __future__ import annotations
-
 import platform
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Exercises each part of a server once, and lists the system calls and files that it uses."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

@@ -3,8 +3,6 @@
 They read all responses promptly, and never retry. So any refusal or disconnection is a failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

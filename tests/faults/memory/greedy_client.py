@@ -4,8 +4,6 @@ tests/faults/memory/test_greedy_clients.py attacks a node with them. An attack i
 function that yields the bytes to send on one connection, usually without end.
 """
 
-from __future__ import annotations
-
 import itertools
 import select
 import socket

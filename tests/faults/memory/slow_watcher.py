@@ -3,8 +3,6 @@
 The readers are raw HTTP/2 connections that discard their input, so that they keep up.
 """
 
-from __future__ import annotations
-
 import re
 import selectors
 import socket

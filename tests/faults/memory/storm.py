@@ -1,7 +1,5 @@
 """Attacks on a gateway's memory that use many connections and need no login."""
 
-from __future__ import annotations
-
 import gzip
 import itertools
 import selectors

@@ -3,8 +3,6 @@
 KVNODE_SEED changes the crowds of `test_search`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -4,8 +4,6 @@ The quick tests use a node with small limits, and the slow test runs the attacks
 tests here check that the limits do not affect well-behaved clients.
 """
 
-from __future__ import annotations
-
 import socket
 import statistics
 import struct

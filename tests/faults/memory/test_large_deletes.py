@@ -1,7 +1,5 @@
 """In a real memory cgroup, no delete that is accepted gets a process killed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A node serves thousands of connections, and answers its probes when it is full."""
 
-from __future__ import annotations
-
 import json
 import resource
 import select

@@ -1,7 +1,5 @@
 """A connection storm never takes a gateway past its memory limit. Well-behaved clients wait."""
 
-from __future__ import annotations
-
 import base64
 import json
 import socket

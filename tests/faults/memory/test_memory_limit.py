@@ -1,7 +1,5 @@
 """A node stays below its memory limit under load, and while it catches up."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 from collections.abc import Iterator

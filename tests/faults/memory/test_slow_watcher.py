@@ -1,7 +1,5 @@
 """A watcher that stops reading misses no events, and the node's memory stays bounded."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

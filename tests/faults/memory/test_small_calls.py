@@ -1,7 +1,5 @@
 """On a real node, a small call does not wait for the other calls of its connection."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from pathlib import Path

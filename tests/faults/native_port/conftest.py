@@ -1,7 +1,5 @@
 """Runs a test without and with CURVE."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What a client can send to libzmq without a login: short commands, floods and connections."""
 
-from __future__ import annotations
-
 import os
 import signal
 import statistics

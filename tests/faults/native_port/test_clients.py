@@ -1,7 +1,5 @@
 """What well-behaved clients can rely on: waiting, heartbeats, large frames and their address."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from pathlib import Path

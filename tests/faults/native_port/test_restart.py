@@ -1,7 +1,5 @@
 """A gateway that can't reach its own ROUTER restarts."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 from pathlib import Path

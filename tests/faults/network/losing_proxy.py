@@ -1,7 +1,5 @@
 """A proxy that loses a chosen call between a client and a node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.support.faults.tcp_proxy import Flow, TcpProxy

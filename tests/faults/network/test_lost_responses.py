@@ -4,8 +4,6 @@ The applier drops results, the gateway drops proposals, and a proxy cuts client 
 middle of responses.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Each kind of write loses its request, its response or its member, over each prot
 caller was told is then compared with the store.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Checks the proxy itself, because other tests prove nothing if its faults have no effect."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -10,8 +10,6 @@ Each line of the standard input calls a command of `Device`, and gets its result
 process exits at the end of its input.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -5,8 +5,6 @@ kernel's memory. It also loses the device's cache, either all of it (`cut`) or r
 (`tear`). This needs root, loop mounts and FUSE, and `available()` reports what is missing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl

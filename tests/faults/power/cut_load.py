@@ -15,8 +15,6 @@ value, version or revision or should not exist (wrong), if a batch or range was 
 (half), or if a write was executed twice (doubled).
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -9,8 +9,6 @@ A writer prints "open INDEX DIGEST", then "saved INDEX" for each flush, and "at 
 transactions. Transaction i depends only on (SEED, i), so any state can be recomputed.
 """
 
-from __future__ import annotations
-
 import ctypes
 import hashlib
 import os

@@ -7,8 +7,6 @@ there an fsync usually commits all earlier changes of directories.
 Deletions, owners and modes are not checked.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import re

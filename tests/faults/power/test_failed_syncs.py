@@ -4,8 +4,6 @@ The kernel keeps the failed bytes in its page cache as if they were written, and
 any moment. Recovery must not rely on them.
 """
 
-from __future__ import annotations
-
 import os
 import select
 from collections.abc import Callable, Iterator

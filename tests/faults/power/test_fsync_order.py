@@ -1,7 +1,5 @@
 """A command that creates or replaces a data directory or a backup fsyncs it before it succeeds."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

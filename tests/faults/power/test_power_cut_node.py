@@ -9,8 +9,6 @@ The node is then restarted and compared with its earlier responses (cut_load). S
 `kvnode verify`, and replay the log up to an index whose state hash was read before the cut.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import json

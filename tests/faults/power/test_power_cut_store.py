@@ -6,8 +6,6 @@ rounds first stop the writer cleanly, or crash it and let another take over its 
 before the first flush.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Reads a node's metrics and health pages."""
 
-from __future__ import annotations
-
 import re
 
 from tests.support.clients.http_requests import ask

@@ -1,7 +1,5 @@
 """Kills a node's processes, and waits for their restart."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import suppress

@@ -3,8 +3,6 @@
 No partial output may have its final name or block the next attempt.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

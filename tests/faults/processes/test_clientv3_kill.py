@@ -4,8 +4,6 @@ The client writes and watches throughout, and its watches resume automatically. 
 match the history, without gaps or duplicates. Every acknowledged write must be stored exactly once.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """A node's copiers: they exist only during a copy, and their death fails only that copy."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -6,8 +6,6 @@ it is. If the whole node crashes, the WAL is replayed from the last flush of the
 CURRENT.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The tests follow the table "What each gateway keeps for itself" in docs/internal
 tests/cluster/test_load.py checks its row on rate limits, and test_users.py those on token expiry.
 """
 
-from __future__ import annotations
-
 import os
 import queue
 import random

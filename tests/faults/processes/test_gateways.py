@@ -1,7 +1,5 @@
 """A node with four gateways keeps the limits of one, also while a gateway is frozen or dead."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

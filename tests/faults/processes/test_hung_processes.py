@@ -1,7 +1,5 @@
 """A hung process shows in the server log, the metrics, Status and the health checks."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

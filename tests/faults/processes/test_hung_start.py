@@ -3,8 +3,6 @@
 A named pipe in place of a file is the disk: it hangs for as long as the test writes nothing.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

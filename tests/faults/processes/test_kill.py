@@ -4,8 +4,6 @@ Clients write throughout. No acknowledged write may be lost or executed twice, a
 partly applied.
 """
 
-from __future__ import annotations
-
 import random
 import statistics
 import time

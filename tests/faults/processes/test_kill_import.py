@@ -1,7 +1,5 @@
 """Kills the node's processes and `kvnode import` itself during an import."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The memtables of a running node, while its processes die or stall, and under a huge entry."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

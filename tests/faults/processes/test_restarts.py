@@ -4,8 +4,6 @@ ZeroMQ hides a peer's death. A link that misses one, or that mixes up two incarn
 node without writes for good.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

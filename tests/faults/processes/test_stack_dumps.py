@@ -1,7 +1,5 @@
 """A process that crashes, stalls or is asked by a signal shows its stacks in the server log."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

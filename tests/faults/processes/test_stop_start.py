@@ -1,7 +1,5 @@
 """Shutdown and restart: SIGTERM under load, kill -9, and recovery at the next start."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The supervisor works regardless of how it was started and how slow the machine is."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

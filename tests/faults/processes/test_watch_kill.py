@@ -4,8 +4,6 @@ One writer puts one new key at a time under the watched prefix, so every revisio
 watcher must see each revision exactly once, and each acknowledged put at its reported revision.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

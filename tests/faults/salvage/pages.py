@@ -1,7 +1,5 @@
 """Finds the pages that each tree of an intact LMDB file uses, so that a test can aim at them."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 It has several flushes, several WAL segments, and entries after its last flush.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path

@@ -8,8 +8,6 @@ right, or report each difference. Each runs in a process of its own, because LMD
 The known limit is a former version of a page that has as many entries as the current one.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

@@ -1,7 +1,5 @@
 """A backup of a corrupt database is right, or it fails."""
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """`snapshot save --salvage` keeps what is intact, and reports the rest."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """A backup does not take unusual but valid records for corruption."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -5,8 +5,6 @@ the bound, a put that stops working, or a cluster that doesn't restart. A seed a
 a case's random choices. Ports, ids, tokens and timing differ between runs.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import sys

@@ -1,7 +1,5 @@
 """Mutates a conversation, which is the list of packets that a client sends, and plays it."""
 
-from __future__ import annotations
-
 import select
 import socket
 import struct

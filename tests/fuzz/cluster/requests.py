@@ -1,7 +1,5 @@
 """Well-formed requests with hostile values, and the attack that sends them as root."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from random import Random
 from typing import Any

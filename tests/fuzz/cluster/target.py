@@ -1,7 +1,5 @@
 """The cluster under attack, and the checks that it must pass."""
 
-from __future__ import annotations
-
 import re
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Conversations in HTTP/1.1, HTTP/2 and WebSocket, and all protocols inside TLS."""
 
-from __future__ import annotations
-
 import gzip
 import ssl
 from contextlib import suppress

@@ -4,8 +4,6 @@ On the peer port the attacker is a learner. It may send anything except a well-f
 term or to leadership: Raft must believe those, which is why members are trusted.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import suppress
 from random import Random

@@ -5,8 +5,6 @@ During each case, a probe client on the same port writes values that consist of 
 served, and the attacker must never receive that marker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 

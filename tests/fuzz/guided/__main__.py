@@ -5,8 +5,6 @@ returns valid inputs to start from. build/fuzz/NAME keeps its corpus, including 
 failed. The next run tries all of them first.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

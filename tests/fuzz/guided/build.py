@@ -3,8 +3,6 @@
 It needs clang, because libFuzzer can't use the coverage that gcc provides.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs one target under atheris. The arguments are its name, its corpus, and libFuzzer's own."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The archiver on real servers: restores are exact, and no gap is silent."""
 
-from __future__ import annotations
-
 import gc
 import json
 import math

@@ -1,7 +1,5 @@
 """A bucket on a real S3 server, behind a bad network."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 import ssl

@@ -1,7 +1,5 @@
 """The archiver as a process, while it, its bucket's other users or the cluster are killed."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

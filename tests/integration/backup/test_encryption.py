@@ -1,7 +1,5 @@
 """Encrypted backups: what the storage shows, who can read them, and what a wrong key is told."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

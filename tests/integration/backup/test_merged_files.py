@@ -1,7 +1,5 @@
 """Merging loses nothing, whatever interrupts it, and whoever reads or merges meanwhile."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A backup archive as the source of history, diff, export, rollback and revert."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable, Iterator

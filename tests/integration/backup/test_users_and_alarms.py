@@ -1,7 +1,5 @@
 """Users and alarms have no revisions, so a restore takes them from a snapshot."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

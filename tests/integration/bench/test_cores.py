@@ -1,7 +1,5 @@
 """The benchmark on emulated cores."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

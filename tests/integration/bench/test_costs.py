@@ -1,7 +1,5 @@
 """No request takes much more CPU time than it is charged for."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.costs import units

@@ -1,7 +1,5 @@
 """The benchmark of large stores, at small sizes. It asserts counts, and no times."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 import time

@@ -1,7 +1,5 @@
 """The comparison with NATS is fair only if NATS calls fsync, and the programs count correctly."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """`make bench-network` runs, and a fault reaches both products."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """How `make bench` measures, saves and publishes its rows."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import shutil

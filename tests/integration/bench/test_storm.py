@@ -1,7 +1,5 @@
 """`make bench-storm` runs, and fails on the right things."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

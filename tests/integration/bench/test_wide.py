@@ -1,7 +1,5 @@
 """`make bench-wide` measures all its rows, and notices a wrong answer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

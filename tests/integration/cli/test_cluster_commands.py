@@ -4,8 +4,6 @@ The expected texts come from etcdctl 3.7.1 with three members of etcd 3.7.1. tes
 the two programs directly.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

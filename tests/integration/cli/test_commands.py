@@ -3,8 +3,6 @@
 The expected texts come from etcdctl 3.7.1 with etcd 3.7.1.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

@@ -1,7 +1,5 @@
 """No process of `kvnode lock NAME -- COMMAND` outlives the lock."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

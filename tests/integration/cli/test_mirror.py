@@ -1,7 +1,5 @@
 """Tests how make-mirror starts. tests/node/clients/test_commands.py lets it follow changes."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Any

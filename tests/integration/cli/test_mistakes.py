@@ -1,7 +1,5 @@
 """The usual mistakes on the command line get an error message that says what to do."""
 
-from __future__ import annotations
-
 import getpass
 import socket
 import ssl

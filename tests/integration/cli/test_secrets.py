@@ -1,7 +1,5 @@
 """A command's credentials don't reach `ps`. Only `lock` and `watch` pass them to a program."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The command of `lock`, `watch` or `exec` gets each signal once, wherever that was sent."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

@@ -1,7 +1,5 @@
 """`kvnode ls`, and the notes for a terminal. Each command that a note offers is run."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

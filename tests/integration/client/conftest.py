@@ -1,7 +1,5 @@
 """One node for the tests of the Python client. Each test starts with an empty store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -5,8 +5,6 @@ The GitHub workflow runs a copy of this file on a Mac, and test_package.py runs 
     pytest installed_client.py --kvnode-url http://localhost:2379
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

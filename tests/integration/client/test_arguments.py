@@ -1,7 +1,5 @@
 """Every public function checks each of its arguments, and explains it in `help()`."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import re

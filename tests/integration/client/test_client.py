@@ -1,7 +1,5 @@
 """Tests the client's typed calls over both protocols, their encoding, and its endpoints."""
 
-from __future__ import annotations
-
 import pytest
 
 import kvnode

@@ -1,7 +1,5 @@
 """Locks, watches, futures and callbacks behave as their names promise."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

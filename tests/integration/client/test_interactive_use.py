@@ -1,7 +1,5 @@
 """What someone sees who tries the client in a notebook."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Long maintenance calls outlast the client's timeout, but end if their member fails."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

@@ -1,7 +1,5 @@
 """Tests the client's native link: batching, resending and failover. A proxy injects the faults."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

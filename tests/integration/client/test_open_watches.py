@@ -1,7 +1,5 @@
 """A watch runs from the moment it is opened, and buffers a bounded amount for its reader."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Awaitable, Callable
 from functools import partial

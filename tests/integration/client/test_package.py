@@ -1,7 +1,5 @@
 """What an application gets from the package: the pytest plugin, types, and a client-only build."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

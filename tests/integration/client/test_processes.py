@@ -1,7 +1,5 @@
 """The client with forks, pickling, signals, and programs that forget to close it."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 import os

@@ -1,7 +1,5 @@
 """Watches and mirrors notice that the store was replaced, and locks that their key was deleted."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Runs the client at the start of docs/reference/protocol.md, as the page says to."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

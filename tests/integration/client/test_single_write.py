@@ -1,7 +1,5 @@
 """Puts and deletes with a message or a time to live."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

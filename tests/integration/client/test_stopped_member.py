@@ -1,7 +1,5 @@
 """Locks survive when one of three members stops without closing its connections."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import ExitStack

@@ -3,8 +3,6 @@
 tests/ecosystem/test_client_timers.py has the long versions, for all three clients.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`kvnode conformance` as its users run it. tests/ecosystem runs all cases on all bindings."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """What the tests in Chromium share. With KVNODE_SCREENSHOTS=FOLDER, they save each view there."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Servers for the console's tests. A test with `store` runs on kvnode's two ports and on etcd."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

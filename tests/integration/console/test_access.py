@@ -1,7 +1,5 @@
 """A user who may read only some keys sees exactly those."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What the console's server answers, on kvnode and on etcd."""
 
-from __future__ import annotations
-
 import json
 import random
 from base64 import b64encode

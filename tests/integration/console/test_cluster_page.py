@@ -1,7 +1,5 @@
 """What Chromium says about a cluster that is busy, or that the console can reach only in part."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

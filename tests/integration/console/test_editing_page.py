@@ -1,7 +1,5 @@
 """An edit in Chromium changes only the bytes that were typed, and says what it did."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.sync_api import Page, expect
 

@@ -1,7 +1,5 @@
 """What Chromium says about a write that has failed, or whose response was lost."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

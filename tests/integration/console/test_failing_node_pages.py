@@ -1,7 +1,5 @@
 """What Chromium shows while a single node is paused, stopped, hung, full, corrupt or fenced."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Chromium never shows "none" for what the console can't see, nor offers what it can't do."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

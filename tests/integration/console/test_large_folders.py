@@ -1,7 +1,5 @@
 """The work for a folder does not grow with its keys."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Chromium shows locks and leases as they were at one moment, however briefly they last."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Without a quorum, the console shows the data of the member that is left."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """What Chromium shows in an outage: alarms, refused writes, gaps, and who loads the store."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

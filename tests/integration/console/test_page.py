@@ -4,8 +4,6 @@ With KVNODE_SCREENSHOTS=FOLDER, `test_every_view` saves each view there, in ligh
 at a phone's width.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

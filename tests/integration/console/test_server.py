@@ -1,7 +1,5 @@
 """The safety rules of the console's server, and the command that starts it."""
 
-from __future__ import annotations
-
 import re
 import socket
 import subprocess

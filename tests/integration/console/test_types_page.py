@@ -1,7 +1,5 @@
 """Chromium shows a key's type, and every change of it."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.sync_api import Page, expect
 

@@ -1,7 +1,5 @@
 """What the History shows in Chromium, and that an undo does what its preview says."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

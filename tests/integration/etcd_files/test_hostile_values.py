@@ -1,7 +1,5 @@
 """A bad value in etcd's files causes a clear error, or else yields a node that works."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import random

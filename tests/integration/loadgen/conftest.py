@@ -1,7 +1,5 @@
 """One node for each test module, and `kvnode bench` as a function."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """Runs a verified load, for the tests in this folder."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

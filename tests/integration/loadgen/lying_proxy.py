@@ -1,7 +1,5 @@
 """A gRPC proxy that changes the requests or responses of one method."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`kvnode bench` as its users see it: flags, output, exit statuses and the report."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

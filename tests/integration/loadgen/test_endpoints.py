@@ -1,7 +1,5 @@
 """The endpoints of a target must belong to one cluster."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from contextlib import ExitStack

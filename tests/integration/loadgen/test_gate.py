@@ -1,7 +1,5 @@
 """Relative objectives against real servers: the guide's CI job and program, and bench/gate.py."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Searches for bugs in `--verify`: a changed field that it misses, or a false positive."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The workload `kubernetes` agrees with its recording, and sends what it says."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The leases of a workload's keys are granted and revoked concurrently, and none stays behind."""
 
-from __future__ import annotations
-
 import threading
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """A Locust master with two workers."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Loads on real servers: what is sent, what is counted, and what is left behind."""
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 import signal

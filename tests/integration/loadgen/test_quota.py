@@ -1,7 +1,5 @@
 """Runs stay below the quota together, and say what they leave in use."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`--verify` catches wrong responses to each operation. Correct servers pass the same load."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from contextlib import suppress

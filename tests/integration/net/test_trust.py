@@ -1,7 +1,5 @@
 """The ports, the relay and the client accept etcd's chains, except for the documented kinds."""
 
-from __future__ import annotations
-
 import re
 import select
 import shutil

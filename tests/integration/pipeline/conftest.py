@@ -1,7 +1,5 @@
 """Servers for the pipeline tests. A test with `store` runs on both ports of kvnode, and on etcd."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

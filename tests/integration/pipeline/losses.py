@@ -1,7 +1,5 @@
 """Loses a write's request or response on the wire, and may then make the member unreachable."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

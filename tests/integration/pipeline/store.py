@@ -1,7 +1,5 @@
 """What the `store` fixture gives to a test."""
 
-from __future__ import annotations
-
 import io
 import re
 import shlex

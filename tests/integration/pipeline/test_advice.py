@@ -3,8 +3,6 @@
 The advice to run another program is followed in test_advised_programs.py.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import re

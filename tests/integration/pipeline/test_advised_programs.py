@@ -3,8 +3,6 @@
 A test is skipped if its program is not installed.
 """
 
-from __future__ import annotations
-
 import gzip
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The input of batch jobs, through the commands and through Python."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The pipeline commands, on kvnode and on etcd."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests `kvnode du` against a model, on kvnode, on etcd and on their snapshots."""
 
-from __future__ import annotations
-
 import json
 import random
 import tracemalloc

@@ -1,7 +1,5 @@
 """The option `exclude` in .kvnode.yml protects keys from a prune, as the flag does."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

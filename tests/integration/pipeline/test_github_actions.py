@@ -3,8 +3,6 @@
 GitHub is emulated: its expressions, its artifacts and `gh`. `pip` does nothing.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

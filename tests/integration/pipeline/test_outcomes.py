@@ -1,7 +1,5 @@
 """A write is done, not done, or unknown. What a command or `apply` reports must match the store."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import random

@@ -1,7 +1,5 @@
 """After an import, no stored key contradicts the settings. testdata/tree.txt has single cases."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import random

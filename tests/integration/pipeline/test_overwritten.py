@@ -1,7 +1,5 @@
 """Whoever overwrites a change sees its author, its time and its message."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs the examples of the README and the guides to configuration, each on an empty node."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Tables in the layout of Spark and Hive, such as region=eu/part-0.csv."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.pipeline.store import StoreUnderTest, on_one_store

@@ -1,7 +1,5 @@
 """Planning and applying from Python: concurrent writers, lost responses and limits."""
 
-from __future__ import annotations
-
 import pickle
 import random
 import time

@@ -1,7 +1,5 @@
 """Follows docs/guides/service-discovery.md. The real programs validate the keys."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Real manifests and Debian's package index go through all the pipeline commands."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

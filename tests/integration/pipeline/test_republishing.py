@@ -1,7 +1,5 @@
 """A program reads `nested()`, changes one name, and publishes the data again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`kvnode revert` undoes its revisions, and nothing else."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

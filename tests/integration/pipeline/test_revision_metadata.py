@@ -1,7 +1,5 @@
 """Times, authors and messages in the client and in the commands, on kvnode and on etcd."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

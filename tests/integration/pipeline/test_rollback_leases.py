@@ -1,7 +1,5 @@
 """How rollbacks, reverts and comparisons of two revisions treat keys with a lease."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

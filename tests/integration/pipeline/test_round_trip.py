@@ -1,7 +1,5 @@
 """What an import has stored comes back as the same data."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

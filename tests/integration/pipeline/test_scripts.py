@@ -7,8 +7,6 @@ and the indented ones its output. KVNODE_REWRITE=1 regenerates those; review the
 In every case, a command that fails must write nothing, and a successful import must not warn.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

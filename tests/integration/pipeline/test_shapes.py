@@ -1,7 +1,5 @@
 """The keys that files become: the options that shape them, layers, and exports that read back."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

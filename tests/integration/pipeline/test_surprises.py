@@ -1,7 +1,5 @@
 """A command does what was meant, or says what it did instead."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

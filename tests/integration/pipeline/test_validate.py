@@ -1,7 +1,5 @@
 """Checks before a merge: syntax, a schema, and input that is hostile."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

@@ -1,7 +1,5 @@
 """Ownership of a data directory, the location of its WAL, and directories that are refused."""
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

@@ -1,7 +1,5 @@
 """With DNS or a discovery service, every member finds the same cluster and its own entry."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

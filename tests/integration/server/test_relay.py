@@ -1,7 +1,5 @@
 """Tests TLS between members, including that it accepts the same certificates as etcd."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """An empty store for each test. The slow tests repeat a test on the native port and on etcd."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock

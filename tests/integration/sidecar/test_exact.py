@@ -1,7 +1,5 @@
 """`exec` and `render` after an exact import and an ordinary put."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

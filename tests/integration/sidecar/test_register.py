@@ -1,7 +1,5 @@
 """`client.register` and `kvnode register`. tests/ecosystem has the programs that read the entry."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Where `exec` and `render` get their keys: from several prefixes, and through DNS."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from threading import Event
 from typing import Any

@@ -4,8 +4,6 @@ Sends random puts, deletes, ranges, transactions and compactions to etcd's JSON 
 error messages and all response fields except the IDs and term in the header.
 """
 
-from __future__ import annotations
-
 import http.client
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests tools/setup.sh, setup.py and the lock file on a copy of the sources."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

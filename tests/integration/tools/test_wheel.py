@@ -3,8 +3,6 @@
 The wheel must work in a clean environment without a compiler, and the sdist must build.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

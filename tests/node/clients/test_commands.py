@@ -3,8 +3,6 @@
 kvnode and etcdctl run side by side, against both servers, and must print the same output.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import subprocess

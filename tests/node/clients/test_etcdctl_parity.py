@@ -5,8 +5,6 @@ times are masked, and revisions are shown relative to the first one. A line that
 gets TEXT as its standard input.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import shlex

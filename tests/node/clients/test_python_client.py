@@ -1,7 +1,5 @@
 """Tests the sync and async Python clients against both kvnode and etcd."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

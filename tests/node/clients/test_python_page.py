@@ -3,8 +3,6 @@
 The examples run in order and must print the documented output.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

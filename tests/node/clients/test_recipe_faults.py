@@ -4,8 +4,6 @@ The tests cover the sync and async clients, against etcd and kvnode. They speed 
 clock to simulate long waits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 The tests cover the sync and async clients, against etcd and kvnode.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from collections.abc import Awaitable, Callable, Iterator

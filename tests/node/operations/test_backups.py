@@ -1,7 +1,5 @@
 """Runs the `kvnode backup` examples of the guides against a folder and against S3."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Starts kvnode like etcd, without a subcommand. For clusters, see tests/cluster/test_manifests."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

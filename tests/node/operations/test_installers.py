@@ -1,7 +1,5 @@
 """Replays what installers do to a data directory. See docs/reference/installers.md."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """`kvnode lease purge` and the owners of leases, on a real node."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests the server log's lines for slow or refused requests, and for audited changes."""
 
-from __future__ import annotations
-
 import base64
 import json
 import logging

@@ -1,7 +1,5 @@
 """A member may start under another name, as in etcd. Kubernetes' steps for a restore rely on it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

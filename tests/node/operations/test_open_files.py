@@ -1,7 +1,5 @@
 """A node with a low limit on open files, and more clients than that."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node's sockets are private files in its data directory, however long that path is."""
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import ExitStack, suppress

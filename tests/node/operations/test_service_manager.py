@@ -1,7 +1,5 @@
 """Tests the notifications sent to systemd for Type=notify and WatchdogSec=."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -4,8 +4,6 @@ Most cases run twice: with the snapshot in its spool, and with an export that st
 database.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

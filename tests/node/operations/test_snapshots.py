@@ -3,8 +3,6 @@
 The snapshot holds a random history. Both servers then continue it and must respond identically.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

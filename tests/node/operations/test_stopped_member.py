@@ -1,7 +1,5 @@
 """`snapshot save --data-dir` and `recover` on the files of a member that was killed."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

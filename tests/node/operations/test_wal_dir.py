@@ -1,7 +1,5 @@
 """Tests --wal-dir with a node and with the commands that read the WAL."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

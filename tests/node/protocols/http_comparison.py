@@ -1,7 +1,5 @@
 """Helpers for comparing kvnode's HTTP responses with etcd's."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

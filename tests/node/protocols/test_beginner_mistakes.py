@@ -1,7 +1,5 @@
 """The symptoms in the table "Common mistakes" of docs/reference/protocol.md."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

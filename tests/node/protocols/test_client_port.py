@@ -1,7 +1,5 @@
 """Tests a node's client port: TLS, a port that is in use, and SIGTERM with calls in flight."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Tests the gRPC KV service: compared with etcd, through etcdctl, and with large responses."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Callable, Iterator

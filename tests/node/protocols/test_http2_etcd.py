@@ -3,8 +3,6 @@
 Responses are compared as in test_http_etcd. Both servers must also work behind Go's reverse proxy.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from base64 import b64encode

@@ -5,8 +5,6 @@ without server-specific fields, and other bodies byte for byte. The last section
 check that both servers agree on where a request ends.
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import itertools

@@ -1,7 +1,5 @@
 """Tests HTTP/1.1 on a running node: metrics, huge bodies, slow clients, alarms and crashes."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json

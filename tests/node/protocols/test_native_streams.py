@@ -1,8 +1,6 @@
 """Tests the native protocol's streams against docs/reference/protocol.md: watches, large ranges,
 cancellation, windows, and the notice that a gateway sends before it exits."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path

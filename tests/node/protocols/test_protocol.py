@@ -3,8 +3,6 @@
 The 60-second idle timeout is tested in tests/unit/server/gateway/test_gateway.py.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Sessions can't fill the quota, root can end them, and an evicted write stays in doubt."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import closing

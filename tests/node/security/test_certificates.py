@@ -1,7 +1,5 @@
 """Checks that kvnode and etcd accept and reject the same client certificates."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import subprocess

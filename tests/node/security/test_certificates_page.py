@@ -1,7 +1,5 @@
 """Runs the certificate instructions of the guide to TLS, starting from an empty folder."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

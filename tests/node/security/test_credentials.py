@@ -1,7 +1,5 @@
 """A token expires in any spelling, and no secret appears in the server log or on a status page."""
 
-from __future__ import annotations
-
 import json
 import time
 import urllib.request

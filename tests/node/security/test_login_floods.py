@@ -4,8 +4,6 @@ The attacker's user has a costly hash, so a flood waits however fast the machine
 must be checked before the rest of it. Waiting logins are charged, and leave with their clients.
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

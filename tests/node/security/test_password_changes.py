@@ -1,7 +1,5 @@
 """What happens to a user's watches when its password is set, or authentication is enabled."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs the commands in docs/guides/add-users.md in order and checks their output."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Clients of a port with mutual TLS: renewals, a half-close, and the start of authentication."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Tests authentication on a node: the JSON API, native clients, and internal requests."""
 
-from __future__ import annotations
-
 import json
 import time
 import urllib.error

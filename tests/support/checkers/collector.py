@@ -1,7 +1,5 @@
 """Shows which memory is freed without the garbage collector."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -7,8 +7,6 @@ Each write in a recorded history produces one event in its own revision. A clien
 every revision exactly once, in order, with the value that was written.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ entries with the records. It also runs the scrubber's checks, and can verify tha
 left no record that is invisible at every revision.
 """
 
-from __future__ import annotations
-
 import struct
 
 from kvnode._core.state.fsck import StoreChecker

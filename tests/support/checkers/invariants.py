@@ -4,8 +4,6 @@ Under pytest, the tests and their nodes append them to one file. An exit would n
 supervisor restarts its processes. Benchmarks start the same nodes, but without the checks.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

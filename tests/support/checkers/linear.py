@@ -21,8 +21,6 @@ Anomalies:
     stale     a linearizable read older than a response that arrived before the read started
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

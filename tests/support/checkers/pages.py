@@ -1,7 +1,5 @@
 """Finds the `sh` blocks of a page, and runs its `console` blocks, which also show the output."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import textwrap

@@ -3,8 +3,6 @@
 A difference fails the test. With KVNODE_REWRITE=1 the text is regenerated instead.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

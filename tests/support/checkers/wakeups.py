@@ -5,8 +5,6 @@ notice it. The rule is checked instead: between two callbacks of the event loop,
 runnable work has a turn scheduled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -3,8 +3,6 @@
 It sends plain ZeroMQ frames, as the first draft of a new language binding would.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict, deque
 from collections.abc import Mapping

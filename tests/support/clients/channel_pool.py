@@ -1,7 +1,5 @@
 """A gRPC channel that sends each call to a random gateway of one node."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from functools import partialmethod

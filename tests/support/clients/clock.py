@@ -1,7 +1,5 @@
 """A client clock that can run faster than real time, so that a test can cover minutes."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from time import monotonic

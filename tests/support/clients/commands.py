@@ -1,7 +1,5 @@
 """Runs commands of the command line in this process, or in the background."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Callable

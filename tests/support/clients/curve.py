@@ -6,8 +6,6 @@ inside its encrypted part, where the gateway can't see them.
 The cryptography is that of the libsodium to which pyzmq's libzmq is linked.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 

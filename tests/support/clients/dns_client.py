@@ -1,7 +1,5 @@
 """Sends DNS queries to a server on loopback."""
 
-from __future__ import annotations
-
 import socket
 import struct
 

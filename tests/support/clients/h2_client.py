@@ -4,8 +4,6 @@
 an Http2 with echo methods and a manual clock. `Client` is a Pair that uses a real socket.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Sends plain HTTP requests to a node."""
 
-from __future__ import annotations
-
 import http.client
 
 

@@ -1,7 +1,5 @@
 """Keeps thousands of gRPC puts in flight and triggers an action in the middle of the load."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

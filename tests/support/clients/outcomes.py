@@ -1,7 +1,5 @@
 """Starts requests on a blocking `Client` without waiting for them, and classifies the outcomes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum, auto
 from functools import partial

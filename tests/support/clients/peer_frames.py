@@ -1,7 +1,5 @@
 """Sends frames between peer sockets, and waits for them."""
 
-from __future__ import annotations
-
 import select
 import time
 

@@ -4,8 +4,6 @@
 can do several things concurrently in either style.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

@@ -1,7 +1,5 @@
 """Calls the etcd API as a given user, on either kvnode or etcd."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import grpc

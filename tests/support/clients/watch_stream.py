@@ -1,7 +1,5 @@
 """A Watch stream over gRPC, for tests against any etcd v3 server."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Iterator, Sequence

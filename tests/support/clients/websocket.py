@@ -1,7 +1,5 @@
 """The bytes that a WebSocket client sends, for tests that break the protocol."""
 
-from __future__ import annotations
-
 from websockets.frames import Frame, Opcode
 
 

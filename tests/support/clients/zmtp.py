@@ -1,7 +1,5 @@
 """A native client that can violate the protocol. It speaks ZMTP 3.0 over a TCP socket."""
 
-from __future__ import annotations
-
 import socket
 import struct
 

@@ -1,7 +1,5 @@
 """Limits the address space of the test's own process."""
 
-from __future__ import annotations
-
 import resource
 from collections.abc import Iterator
 from contextlib import contextmanager

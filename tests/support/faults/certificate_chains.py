@@ -3,8 +3,6 @@
 Every leaf is for both uses on this machine, unless its case is about the use.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, NamedTuple
 

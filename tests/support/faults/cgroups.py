@@ -1,7 +1,5 @@
 """Runs commands in temporary cgroups. This needs root."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager

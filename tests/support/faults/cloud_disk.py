@@ -4,8 +4,6 @@ This needs root. The limits hold for commands that start with `CloudDisk.prefix`
 latency. With cgroup v1, the kernel's own writeback is counted but not limited.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tempfile

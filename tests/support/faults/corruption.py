@@ -5,8 +5,6 @@ raised, that the corrupt member refuses requests while the others keep serving, 
 is repaired.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

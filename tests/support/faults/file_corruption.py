@@ -1,7 +1,5 @@
 """The ways in which a disk corrupts a file, and the locations where that matters most."""
 
-from __future__ import annotations
-
 import os
 import random
 import struct

@@ -6,8 +6,6 @@ Both must find each flip, unless every tree still reads as before. It prints a l
 and then the counts. Each case runs in a process of its own, because LMDB may crash.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import resource

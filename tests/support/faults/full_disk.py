@@ -1,7 +1,5 @@
 """Fills a node's disk with keys, and reads its health pages."""
 
-from __future__ import annotations
-
 import json
 from itertools import count
 

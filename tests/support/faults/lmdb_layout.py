@@ -1,7 +1,5 @@
 """Where the pages of LMDB 0.9 and 1.0 differ. The values are those of the series in use."""
 
-from __future__ import annotations
-
 import re
 
 from kvnode.storage.lmdb_series import NEWER, OWN

@@ -1,7 +1,5 @@
 """Gives addresses and host names to the network namespace that `netns.inside` has created."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

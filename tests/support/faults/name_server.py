@@ -3,8 +3,6 @@
 It listens on the hub of a `Net`. While it runs, it is the name server of the test and its members.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -16,8 +16,6 @@ Invariants:
   2. A cut is one-way: packets from `sender` are dropped before `receiver` sees them.
 """
 
-from __future__ import annotations
-
 import ast
 import fcntl
 import functools

@@ -5,8 +5,6 @@ member's attributes. The referee checks every frame that a client sends, and it 
 with equal bodies for attempts of one write. So a test must not make the same write twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

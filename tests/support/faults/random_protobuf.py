@@ -1,7 +1,5 @@
 """Generates seeded random protobuf messages of any schema and corrupts their bytes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Makes the state machine execute resent writes again, to show that a check would notice."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.net.frames import ENTRY

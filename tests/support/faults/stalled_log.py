@@ -1,7 +1,5 @@
 """Stalls a node's log, so that its gateway stops reading requests."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager

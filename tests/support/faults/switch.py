@@ -9,8 +9,6 @@ Invariants:
   2. A packet that would wait longer than QUEUE_SECONDS is dropped, as in a router.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 import os

@@ -12,8 +12,6 @@ Invariants, unless a test asks for a fault:
   3. The link holds little more than what is in flight, so a sender feels the limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -4,8 +4,6 @@ A long operation pauses when that clock says so. On a real machine, it rarely do
 that a bug needs. These clocks make a pause likely at every point.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Floods of ZMTP frames on the native port. None of them needs a login."""
 
-from __future__ import annotations
-
 import multiprocessing
 import select
 import time

@@ -1,7 +1,5 @@
 """Runs the archiver for tests, and reads what a backup archive restores."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import tempfile

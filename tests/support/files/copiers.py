@@ -1,7 +1,5 @@
 """Starts copiers as the supervisor does, for tests that use a database without a node."""
 
-from __future__ import annotations
-
 import atexit
 import functools
 import os

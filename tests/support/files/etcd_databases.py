@@ -1,7 +1,5 @@
 """Builds small databases in etcd's format."""
 
-from __future__ import annotations
-
 import struct
 
 from kvnode.proto import rpc_pb2 as rpcpb

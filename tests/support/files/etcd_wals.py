@@ -1,7 +1,5 @@
 """Writes WALs in etcd's format."""
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 

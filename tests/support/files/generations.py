@@ -1,7 +1,5 @@
 """Helpers for tests of the database's generations."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

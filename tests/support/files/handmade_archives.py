@@ -1,7 +1,5 @@
 """Backup archives in memory, which tests write without a cluster."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
 

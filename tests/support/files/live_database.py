@@ -5,8 +5,6 @@ also hands their registry to whoever connects to a socket in the run folder
 (support/servers/patched_node).
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Writes files with either release series of LMDB. The package `lmdb` contains both."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from tempfile import TemporaryDirectory

@@ -1,7 +1,5 @@
 """Reads sources without a store, for the tests of formats and folders."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import chdir
 from pathlib import Path

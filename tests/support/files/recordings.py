@@ -1,7 +1,5 @@
 """Writes a backup archive with times that the caller chooses, without an archiver."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Sequence
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Creates and receives a snapshot file as a member would."""
 
-from __future__ import annotations
-
 import select
 from pathlib import Path
 

@@ -4,8 +4,6 @@ with Reader(root) as reader:    # for a running node, also pass its run folder
     reader.entries(tree)
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads the entries of a stopped node's WAL without modifying any file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Writes to an open generation as the applier would, and reads it back."""
 
-from __future__ import annotations
-
 import struct
 
 from kvnode._core.storage.layered_store import LayeredStore

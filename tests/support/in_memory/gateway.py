@@ -1,7 +1,5 @@
 """A gateway without other processes, over a database in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Creates, fills and reopens a WAL on a simulated disk."""
 
-from __future__ import annotations
-
 from kvnode.storage.wal.log import Log
 from kvnode.storage.wal.state import LogState
 from tests.support.in_memory.memory_disk import MemDisk

@@ -1,7 +1,5 @@
 """The timers of an event loop, on a clock that the test moves."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

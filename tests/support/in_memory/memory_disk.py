@@ -6,8 +6,6 @@ random subset of the sectors written since. The folder keeps a random prefix of 
 changes.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

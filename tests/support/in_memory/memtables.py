@@ -1,7 +1,5 @@
 """Memtables for tests. As a program, this module reads a table while it is written."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 from kvnode._core.storage.layered_store import LayeredStore

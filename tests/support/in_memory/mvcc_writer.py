@@ -1,7 +1,5 @@
 """Writes the same history into a store and into the oracle; used by the tests of the read side."""
 
-from __future__ import annotations
-
 import struct
 
 from kvnode._core.bytes.crc32c import crc32c

@@ -1,7 +1,5 @@
 """A native client of the gateway in `in_memory/gateway`, for tests that control each turn."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from unittest.mock import patch

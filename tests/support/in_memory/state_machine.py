@@ -6,8 +6,6 @@ has progressed. `LogMaker` generates groups with every kind of request from a se
 keys, so conflicts, empty deletes, ties and retries are common.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Watches on an in-memory store, with clients that check every response."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from kvnode._core.mvcc.range_reader import RangeReader

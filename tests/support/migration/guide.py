@@ -1,7 +1,5 @@
 """An operator who runs the shell blocks of the guides, and takes the steps that are in prose."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 A machine is a folder, with its own etc, var and run, and its own ports on loopback.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

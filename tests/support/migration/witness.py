@@ -1,7 +1,5 @@
 """Runs tests/peers/witness: Go clients that write, watch and hold sessions during a migration."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Sequence

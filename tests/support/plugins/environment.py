@@ -3,8 +3,6 @@
 It acts before the workers start, so they and all programs under test inherit the result.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import resource

@@ -4,8 +4,6 @@ A process can't hold both forms of a module. So the marked tests run in a second
 share. Their arguments are pickled: use `pytest.MonkeyPatch.context()` instead of the fixture.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import io

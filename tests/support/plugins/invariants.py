@@ -1,7 +1,5 @@
 """A pytest plugin that fails a test if it, or a node, violates a checked invariant."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

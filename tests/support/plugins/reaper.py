@@ -7,8 +7,6 @@ The tag is the soft RLIMIT_RSS, which Linux stores but ignores. A variable or a 
 not do: a node overwrites its environment with its title, and each server has its own session.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import resource

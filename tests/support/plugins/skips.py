@@ -3,8 +3,6 @@
 With --no-skips, a skipped test fails. CI uses that for the tests that it picks by name.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections import Counter
 from collections.abc import Generator

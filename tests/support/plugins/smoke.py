@@ -12,8 +12,6 @@ are not slow. The rules are:
 import support/servers/etcd, because some of them also compare with etcd where it is available.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Generator, Iterator

@@ -3,8 +3,6 @@
 It uses elliptic-curve keys, so issuing ten certificates takes only a few milliseconds.
 """
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import ssl

@@ -1,7 +1,5 @@
 """Makes a member lag until it needs a snapshot, and follows the transfer."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Sequence

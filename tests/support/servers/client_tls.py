@@ -1,7 +1,5 @@
 """Mutual TLS on the client port of a single kvnode or etcd."""
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 from kvnode.client.credentials import Credentials

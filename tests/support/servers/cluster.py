@@ -3,8 +3,6 @@
 tests/cluster and bench/ use it to start, kill and compare members.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator, Mapping, Sequence

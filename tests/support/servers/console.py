@@ -1,7 +1,5 @@
 """`kvnode ui` as a real process, Chromium to look at it, and stores that are large or busy."""
 
-from __future__ import annotations
-
 import json
 import lzma
 import shutil

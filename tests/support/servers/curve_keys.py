@@ -1,7 +1,5 @@
 """CURVE keys for a node's native port and for one client."""
 
-from __future__ import annotations
-
 from copy import copy
 from pathlib import Path
 

@@ -5,8 +5,6 @@ missing binary is built from the Go module tests/peers into tests/peers/bin, whi
 minute the first time. A name such as `etcd@3.5` means the release that tests/peers/older pins.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

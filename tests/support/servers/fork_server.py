@@ -5,8 +5,6 @@ support/servers/node uses this once tests/conftest has enabled it. Benchmarks th
 run the command normally.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import subprocess

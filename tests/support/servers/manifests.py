@@ -7,8 +7,6 @@ Each `Machine` has its own network, so it uses etcd's default ports. Its paths a
 folder instead of /.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable, Mapping, Sequence

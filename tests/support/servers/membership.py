@@ -1,7 +1,5 @@
 """Changes and inspects the members of a test cluster."""
 
-from __future__ import annotations
-
 import contextlib
 
 import grpc

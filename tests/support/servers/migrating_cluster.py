@@ -3,8 +3,6 @@
 The stop command only creates a file. `tend` plays the service manager, and acts on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path

@@ -4,8 +4,6 @@ It runs `kvnode serve` through tests.support.servers.patched_node, on a data dir
 supplies. Every fixture should end with `fsck`, which runs `kvnode verify`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

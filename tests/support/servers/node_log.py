@@ -1,7 +1,5 @@
 """Reads the lines of a node's log by their fields."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

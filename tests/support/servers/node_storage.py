@@ -1,7 +1,5 @@
 """Observes a running node's storage."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -9,8 +9,6 @@ It serves the bucket `backups` on loopback, for the requests of obstore. The ven
     replacing a file        needs the right to write   and to delete    needs the right to write
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -32,8 +32,6 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_START_SPEED=N | a start is checked, reported and given up N times sooner |
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Mapping

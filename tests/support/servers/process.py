@@ -9,8 +9,6 @@ Invariants:
 3. All output is drained, so a server never blocks on a full pipe. Errors include the last lines.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -3,8 +3,6 @@
 A program on PATH is used as it is. Otherwise it comes from conda-forge or Debian.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

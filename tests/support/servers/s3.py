@@ -1,7 +1,5 @@
 """A real S3 server for tests: MinIO, which is installed on first use."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ A *state* is the text of all changes that a cluster has made, so a later state b
 earlier one. A snapshot holds that text, and a restore appends the text of each event.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import random

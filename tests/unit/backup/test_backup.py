@@ -1,7 +1,5 @@
 """A backup is atomic, despite interruptions and concurrent runs. Corruption is detected."""
 
-from __future__ import annotations
-
 import errno
 import io
 import json

@@ -1,7 +1,5 @@
 """The event buffer, and corruption in handmade backup archives."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock

@@ -1,7 +1,5 @@
 """A small file can't make a reader take much memory or time."""
 
-from __future__ import annotations
-
 import hashlib
 import tracemalloc
 from collections.abc import Iterator

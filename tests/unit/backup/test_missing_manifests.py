@@ -1,7 +1,5 @@
 """A backup that has lost its manifest differs from one that is unfinished or half removed."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from itertools import count

@@ -13,8 +13,6 @@ The only exception is a clone that is mistaken for the original after an interru
 `World.excuse_gaps`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

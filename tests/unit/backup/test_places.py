@@ -1,7 +1,5 @@
 """What --archive accepts, and the mounts on which the tools must work."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

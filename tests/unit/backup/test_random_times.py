@@ -5,8 +5,6 @@ pruning, without an archiver. Every restore must equal the model or refuse. It m
 revision that is still to be kept, nor a time of a timeline whose node had a correct clock.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What a snapshot backup or an archiver must add to a backup archive, and what it must not."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import closing

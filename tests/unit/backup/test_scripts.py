@@ -4,8 +4,6 @@ Each command is a method of `Script`. A time is HH:MM on March 1, or MM-DD, or M
 Snapshots are called S1, S2 and so on.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A restore does not bring back users that the archiver has seen change, even if snapshots fail."""
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable, Iterator

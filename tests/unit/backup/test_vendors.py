@@ -1,7 +1,5 @@
 """A backup archive on mocks of S3, Google Cloud Storage and Azure Blob Storage."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

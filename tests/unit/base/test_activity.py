@@ -1,7 +1,5 @@
 """A thread that works makes progress. One that is stopped, or works for ever, does not."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

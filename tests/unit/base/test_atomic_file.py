@@ -1,7 +1,5 @@
 """The atomic file writer. tests/faults/power/test_failed_syncs.py runs it on a failing disk."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

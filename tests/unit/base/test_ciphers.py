@@ -1,7 +1,5 @@
 """Every cipher suite name maps to a name that OpenSSL knows."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

@@ -1,7 +1,5 @@
 """Generates and checks the Cython constants for the codes that Python and Cython share."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable, Iterator
 from enum import IntEnum

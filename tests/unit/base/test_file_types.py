@@ -1,7 +1,5 @@
 """A path that can't be examined never counts as missing."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

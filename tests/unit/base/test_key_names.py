@@ -1,7 +1,5 @@
 """Every key has a name that can be shown, typed and converted back."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -5,8 +5,6 @@ Python's `re` keeps about 100 bytes for each repetition of a group, in case it m
 possessive (`*+`), has a small upper bound, or repeats a single character.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import tracemalloc

@@ -1,7 +1,5 @@
 """No tool writes through another user's link."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

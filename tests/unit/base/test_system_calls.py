@@ -1,7 +1,5 @@
 """Tests the system calls that kvnode makes itself."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The system's CAs are added only where OpenSSL and the user name none."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Times, durations and revisions are told apart, and nothing is guessed."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

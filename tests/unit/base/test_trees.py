@@ -1,7 +1,5 @@
 """Checks the table of trees, and generates its numbers for Cython."""
 
-from __future__ import annotations
-
 from kvnode.base import trees
 from kvnode.base.trees import HASHED_TREES, TREE_COUNT, TREES
 from tests.support.checkers import tables

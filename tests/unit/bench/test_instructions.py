@@ -1,7 +1,5 @@
 """The arithmetic and the client of `make bench-instructions`. No test runs valgrind."""
 
-from __future__ import annotations
-
 import socket
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """What `make bench-network` counts, and what it fails on."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

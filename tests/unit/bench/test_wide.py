@@ -1,7 +1,5 @@
 """The wide comparison has a row for everything that a node serves, and a table."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from bench.harness.rows import Row

@@ -1,7 +1,5 @@
 """A function that runs commands in this process."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """`kvnode cert`: what its certificates are good for, and what it never overwrites."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 from contextlib import suppress

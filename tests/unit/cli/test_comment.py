@@ -1,7 +1,5 @@
 """The comment of a pull request shows each change of a long value, or says that it doesn't."""
 
-from __future__ import annotations
-
 import json
 import random
 from unittest.mock import Mock

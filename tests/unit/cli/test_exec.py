@@ -1,7 +1,5 @@
 """What `kvnode exec` refuses before it connects."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.clients.commands import Run

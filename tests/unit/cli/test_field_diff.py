@@ -1,7 +1,5 @@
 """A diff of two JSON values shows the changed fields, and hides no difference."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

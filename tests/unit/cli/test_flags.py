@@ -1,7 +1,5 @@
 """Holds kvnode's own commands to the concepts and the rules in docs/reference/flags.md."""
 
-from __future__ import annotations
-
 import ast
 import re
 import shlex

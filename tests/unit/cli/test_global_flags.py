@@ -1,7 +1,5 @@
 """How the commands turn their flags into endpoints and credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The help fits a terminal, and its examples are valid command lines."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Checks that hints are usable: it makes mistakes, and follows the advice that it gets."""
 
-from __future__ import annotations
-
 import ast
 import re
 import shlex

@@ -1,7 +1,5 @@
 """How long `lease keep-alive` waits for a member."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """The tables of `kvnode top` fit a terminal, and cut nothing that a limit needs."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 

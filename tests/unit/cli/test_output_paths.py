@@ -1,7 +1,5 @@
 """No command creates files at a path that a shell or Kubernetes should have expanded."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 A link to itself stands for a denied permission or a failing disk, because it stops root too.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A mirror with given contents, without a server."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import SimpleNamespace
 

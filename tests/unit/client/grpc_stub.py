@@ -4,8 +4,6 @@ It stands in for a member, a proxy or a broken network when a real server cannot
 misbehave at the right moment.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Lets a test play the members of a native link, without sockets or a running clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A security setting that can't take effect is an error, and no message shows a password."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import combinations, product
 from pathlib import Path

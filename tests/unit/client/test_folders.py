@@ -1,7 +1,5 @@
 """Listing a folder gives the right entries, with few reads and few keys in them."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from types import SimpleNamespace

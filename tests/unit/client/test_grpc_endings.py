@@ -1,7 +1,5 @@
 """A gRPC call that has ended is reported at once, even if the server sends nothing more."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Which requests the client's gRPC link retries when servers misbehave, and how often."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import subprocess

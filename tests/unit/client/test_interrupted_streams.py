@@ -1,7 +1,5 @@
 """A stream that was interrupted never looks complete."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The codec between a path with its value, and a key with its value and metadata."""
 
-from __future__ import annotations
-
 import re
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """What leases and watches conclude from responses that arrive late. The test plays the member."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """A native connection leaves nothing behind."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """`mirror.nested()`. The tests of exports cover the same code with generated documents."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

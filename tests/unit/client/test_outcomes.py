@@ -1,7 +1,5 @@
 """A write is done, not done or unknown, also after rare errors. The test plays the member."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from contextlib import nullcontext

@@ -3,8 +3,6 @@
 `public_types` searches for the types. A new one fails here until it is in one of the tables.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import inspect

@@ -1,7 +1,5 @@
 """What a notebook shows of a result stays short, however large the result is."""
 
-from __future__ import annotations
-
 from pprint import pformat
 
 from kvnode import pipeline

@@ -1,7 +1,5 @@
 """Tests that client results have every field of etcd's responses and decode like protobuf."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import random

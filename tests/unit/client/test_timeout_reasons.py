@@ -1,7 +1,5 @@
 """Without a quorum, a timeout reports "no leader", and not whichever member was tried last."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import struct

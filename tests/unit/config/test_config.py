@@ -1,7 +1,5 @@
 """Configuration: the option table, the precedence of sources, and errors for invalid values."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

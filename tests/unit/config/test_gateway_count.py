@@ -1,7 +1,5 @@
 """The default number of gateways follows the machine."""
 
-from __future__ import annotations
-
 from itertools import product
 from unittest.mock import patch
 

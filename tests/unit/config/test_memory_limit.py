@@ -1,7 +1,5 @@
 """A node finds its memory limit, and fits its buffers to it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

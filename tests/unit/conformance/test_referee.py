@@ -1,7 +1,5 @@
 """The referee names the rule that a frame breaks."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.base.codes import Code, Kind

@@ -1,7 +1,5 @@
 """Which folders are listed for a user's grants."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """The alarms of the page, from the texts that members really send."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.console.alarms import explain_alarms

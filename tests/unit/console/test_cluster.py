@@ -1,7 +1,5 @@
 """Where the console looks for the members of a cluster."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from kvnode.client.credentials import Credentials

@@ -1,7 +1,5 @@
 """The bundled libraries are exactly what their pinned versions build."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

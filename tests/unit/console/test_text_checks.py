@@ -1,7 +1,5 @@
 """What a search matches, and which values get a warning."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The points of the charts, from the members' counters."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.console.traffic import (

@@ -1,7 +1,5 @@
 """The names that the console gives to types."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.console.value_types import maybe_type_name

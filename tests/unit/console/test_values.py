@@ -1,7 +1,5 @@
 """How the page formats values. Node.js runs its modules, which is far cheaper than a browser."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

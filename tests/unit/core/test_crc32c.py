@@ -1,7 +1,5 @@
 """Every way to compute a CRC32C gives the reference's values. `make test-arm64` runs this too."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

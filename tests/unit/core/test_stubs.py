@@ -1,7 +1,5 @@
 """Checks that each .pyi agrees with its Cython module, because mypy sees only the stub."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

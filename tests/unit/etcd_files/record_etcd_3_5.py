@@ -5,8 +5,6 @@
 The cluster grows as kubeadm's do. It is recorded twice: without `.snap` files, and with them.
 """
 
-from __future__ import annotations
-
 import json
 import tarfile
 from contextlib import ExitStack, suppress

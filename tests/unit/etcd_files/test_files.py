@@ -1,7 +1,5 @@
 """Reading and writing etcd's database and reading its WAL, including corrupt files."""
 
-from __future__ import annotations
-
 import gzip
 import random
 from contextlib import closing

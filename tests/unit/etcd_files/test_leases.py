@@ -1,7 +1,5 @@
 """The leases of a restore to an earlier revision, which the snapshot no longer has."""
 
-from __future__ import annotations
-
 import struct
 from contextlib import closing
 from pathlib import Path

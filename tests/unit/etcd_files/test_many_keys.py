@@ -1,7 +1,5 @@
 """Restores and counts the keys of a snapshot that need many runs of the sorter."""
 
-from __future__ import annotations
-
 import random
 import struct
 from contextlib import closing

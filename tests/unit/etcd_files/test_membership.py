@@ -1,7 +1,5 @@
 """Migrates a cluster of real etcd 3.5.16 that grew from one member (see record_etcd_3_5.py)."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

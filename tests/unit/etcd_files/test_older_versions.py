@@ -1,7 +1,5 @@
 """Which sources of a migration get the warning about logins."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.etcd_files.older_versions import login_warning

@@ -1,7 +1,5 @@
 """Replays etcd's WAL on the state machine."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Follows a WAL while it is written."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A restore without history has the same state as one with it, and needs no room for the past."""
 
-from __future__ import annotations
-
 import io
 import random
 from collections.abc import Iterator

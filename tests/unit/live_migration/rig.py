@@ -1,7 +1,5 @@
 """The directory of a migrator, as member 1 of three, and an etcd WAL that the test writes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A comparison finds each kind of difference, and does not hold up etcd's writes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import chain, repeat

@@ -1,7 +1,5 @@
 """A migrator's directory has one writer, and its files are checked."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

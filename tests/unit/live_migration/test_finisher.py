@@ -1,7 +1,5 @@
 """The finisher fences etcd only if all are ready, and claims no outcome that it has not seen."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 from unittest.mock import Mock

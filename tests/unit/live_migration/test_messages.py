@@ -1,7 +1,5 @@
 """What each kind of entry in etcd's WAL means for a live migration."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode._core.codec.messages import encode_put

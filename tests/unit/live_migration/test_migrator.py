@@ -1,7 +1,5 @@
 """Runs a migrator turn by turn, as member 1 of three, on a WAL that the test writes."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable

@@ -6,8 +6,6 @@ may set or lift the fence, change users, and propose any decision at any time, w
 messages too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import combinations

@@ -1,7 +1,5 @@
 """The checks of a waiting node find what would fail at its start."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A migration begins only if the snapshot, the WAL and the endpoint belong to one usable etcd."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Makes measurements and runs without a store."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

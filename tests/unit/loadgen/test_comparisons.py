@@ -1,7 +1,5 @@
 """What is compared with what, how each output says it, and the files of `kvnode bench compare`."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Runs, files and arguments that must not get a better verdict than they deserve."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """From samples to percentiles, tables, charts and the steps of a sweep."""
 
-from __future__ import annotations
-
 import json
 from unittest.mock import Mock
 

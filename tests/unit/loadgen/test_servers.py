@@ -1,7 +1,5 @@
 """From the members' /metrics to the table of servers."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

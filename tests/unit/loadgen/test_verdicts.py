@@ -1,7 +1,5 @@
 """One rule for verdicts: absolute and relative objectives, too few samples, errors and noise."""
 
-from __future__ import annotations
-
 from collections import Counter
 from unittest.mock import Mock
 

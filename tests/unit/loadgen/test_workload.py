@@ -1,7 +1,5 @@
 """Reading workload files, and the plans that are drawn from them."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import re

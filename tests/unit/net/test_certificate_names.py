@@ -1,7 +1,5 @@
 """Names are read from certificates that `cryptography`'s own attributes refuse."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

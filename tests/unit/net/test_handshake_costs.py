@@ -1,7 +1,5 @@
 """How much event loop time an unauthenticated client can cost the relay or the gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

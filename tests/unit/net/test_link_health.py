@@ -1,7 +1,5 @@
 """Tests when the link to a peer is blocked, and what the server log says about it."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The listening sockets that the supervisor opens for URLs."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests the member table's encoding against protobuf and with corrupt input."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests native protocol messages with golden bytes, round trips and malformed input."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Each named payload decodes what it encodes, and refuses other bytes with DecodeError."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

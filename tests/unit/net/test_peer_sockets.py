@@ -1,7 +1,5 @@
 """Tests which frames the peer network delivers, rejects and drops."""
 
-from __future__ import annotations
-
 import logging
 import multiprocessing
 import random

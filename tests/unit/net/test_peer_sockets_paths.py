@@ -1,7 +1,5 @@
 """Tests that a stalled bulk path neither blocks the urgent path nor uses unbounded memory."""
 
-from __future__ import annotations
-
 import logging
 import os
 import select

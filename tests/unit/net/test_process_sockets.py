@@ -1,7 +1,5 @@
 """Links deliver complete frames in order, report a dead peer, and never mix up incarnations."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -1,7 +1,5 @@
 """A ROUTER ignores the routing ids that its peers announce."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The settings of a node's TLS contexts reach their connections, and no session is resumed."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`TlsTransport` between a fake socket and a protocol that records its events."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import ssl

@@ -1,7 +1,5 @@
 """Spellings of one address, and the zones of link-local addresses."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

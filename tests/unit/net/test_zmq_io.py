@@ -1,7 +1,5 @@
 """Tests direct libzmq I/O: messages are sent atomically and no wakeup is lost."""
 
-from __future__ import annotations
-
 import select
 from collections.abc import Iterator
 

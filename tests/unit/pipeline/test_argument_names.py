@@ -1,7 +1,5 @@
 """In Python, an error names arguments instead of flags."""
 
-from __future__ import annotations
-
 import ast
 import pickle
 import re

@@ -1,7 +1,5 @@
 """What .kvnode.yml may say, and that a pull request gains nothing by editing it."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A generated document gives the same records in each format, and in any split into layers."""
 
-from __future__ import annotations
-
 import csv
 import json
 import random

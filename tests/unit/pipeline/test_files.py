@@ -1,7 +1,5 @@
 """Finding the files of a source, and sorting its records."""
 
-from __future__ import annotations
-
 import errno
 import os
 import pickle

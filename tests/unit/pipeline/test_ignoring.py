@@ -1,7 +1,5 @@
 """Patterns to ignore leave out the same files as in git."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Byte order marks at the start of a line, and invisible characters in names."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The patterns of --exclude, and how keys are printed."""
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 from itertools import count
 

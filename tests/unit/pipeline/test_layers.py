@@ -1,7 +1,5 @@
 """How --override merges documents, and which repeated names it accepts."""
 
-from __future__ import annotations
-
 import copy
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Input that may not do what its author expects. It is stored as meant, or refused."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """Data frames, rows and missing values are refused with advice that works."""
 
 # ruff: noqa: S307
-from __future__ import annotations
-
 import json
 import math
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reading a store in pages."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from threading import Event

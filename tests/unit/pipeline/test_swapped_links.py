@@ -1,7 +1,5 @@
 """A source whose links are swapped at any moment is read in one version, or refused."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Tests that the schema has etcd's method paths and uses a private descriptor pool."""
 
-from __future__ import annotations
-
 import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 

@@ -12,8 +12,6 @@ The cluster checks these properties:
  - A read's index is at least the highest index that any member had applied when the read started.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from random import Random
 

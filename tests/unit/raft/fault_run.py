@@ -1,7 +1,5 @@
 """Runs a Raft cluster under seeded faults, and checks its safety."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from kvnode.base.integer_types import MemberID

@@ -1,7 +1,5 @@
 """In-memory log storage, which holds the state that survives a crash."""
 
-from __future__ import annotations
-
 from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.errors import LogCompactedError

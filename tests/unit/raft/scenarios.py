@@ -1,7 +1,5 @@
 """Fixed sequences of faults that expose rare bugs of Raft."""
 
-from __future__ import annotations
-
 from tests.unit.raft.scripts import Script, play_lines
 
 SCENARIOS: dict[str, str] = {

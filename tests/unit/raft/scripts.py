@@ -42,8 +42,6 @@ timer 1, tail 1                print the election timer, or the indexes of the e
 ```
 """
 
-from __future__ import annotations
-
 import ast
 from typing import Any
 

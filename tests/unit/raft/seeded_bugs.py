@@ -1,7 +1,5 @@
 """Deliberate bugs in Raft, which its tests and the simulator must catch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

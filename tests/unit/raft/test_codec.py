@@ -1,7 +1,5 @@
 """Tests the message encoding with golden bytes, round trips and mutated input."""
 
-from __future__ import annotations
-
 import struct
 from random import Random
 

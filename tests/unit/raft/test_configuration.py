@@ -1,7 +1,5 @@
 """Tests configuration changes, quorum arithmetic and the encoding of configurations."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 

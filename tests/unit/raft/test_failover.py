@@ -1,7 +1,5 @@
 """After a leader's exit, the others rarely split their votes, whichever of them lag."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.base.integer_types import MemberID

@@ -4,8 +4,6 @@ Each seed runs several hundred random steps. Then the faults stop, and the clust
 leader, bring all logs up to date and serve a read.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest

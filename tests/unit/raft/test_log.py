@@ -1,7 +1,5 @@
 """Compares `RaftLog` with a plain list of entries, and tests what it keeps in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import accumulate, count
 from random import Random

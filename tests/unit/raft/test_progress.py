@@ -1,7 +1,5 @@
 """What a leader records about one follower, and when it sends that follower more."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.raft.progress import PROBE, REPLICATE, SILENT_CHECKS_MAX, SNAPSHOT, Progress

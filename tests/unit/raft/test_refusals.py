@@ -1,7 +1,5 @@
 """What a node refuses leaves its log, its term and its commit index as they were."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from random import Random

@@ -4,8 +4,6 @@ Each scenario is a script (see `scripts`) that depends on one rule of Raft. Brea
 to two leaders in a term, two entries at an index, or a stale read.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.raft.scenarios import SCENARIOS, play

@@ -1,7 +1,5 @@
 """Runs the data-driven scripts. KVNODE_REWRITE=1 regenerates their expected output."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

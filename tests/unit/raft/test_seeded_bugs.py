@@ -5,8 +5,6 @@ failure counts: a safety property, a numbered invariant, or a cluster that does 
 `pytest -s` prints the scenario or seed that caught each bug, and the check that failed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests a cluster with one voter: the steps of a proposal, and restarts from a stored log."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

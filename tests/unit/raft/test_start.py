@@ -1,7 +1,5 @@
 """What a member concludes from its disk when it starts, and whether it waits for a leader."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -3,8 +3,6 @@
 A dictionary stands for the bootstrap record here. tests/deploy uses a real API server.
 """
 
-from __future__ import annotations
-
 import errno
 import uuid
 from dataclasses import replace

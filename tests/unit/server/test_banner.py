@@ -1,7 +1,5 @@
 """The startup banner, whose commands must work when they are pasted into a shell."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Tests the copier and the applier's side of it, with real databases and real processes."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """`kvnode dev` without starting processes: its folder, ports, errors and output."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

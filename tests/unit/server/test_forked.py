@@ -1,7 +1,5 @@
 """How a forked process exits, and which status its parent sees."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """What counts as the progress of a process."""
 
-from __future__ import annotations
-
 import os
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Where the server log goes: --log-outputs, in both formats."""
 
-from __future__ import annotations
-
 import json
 import logging
 import multiprocessing

@@ -1,7 +1,5 @@
 """The poll loop of consensus and applier (server/loop)."""
 
-from __future__ import annotations
-
 import socket
 
 from kvnode.server.loop import Loop

@@ -1,7 +1,5 @@
 """What the commands that work on a data directory refuse, and that they leave it usable."""
 
-from __future__ import annotations
-
 import errno
 import os
 from contextlib import closing

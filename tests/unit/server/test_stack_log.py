@@ -1,7 +1,5 @@
 """The supervisor's reading of stack dumps. tests/faults/processes has real crashes."""
 
-from __future__ import annotations
-
 import gc
 import socket
 import sys

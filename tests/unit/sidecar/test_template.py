@@ -1,7 +1,5 @@
 """Boolean tests and conversions in a template, and when its files are read."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

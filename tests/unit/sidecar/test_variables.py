@@ -1,7 +1,5 @@
 """How the variables of a later prefix replace those of an earlier one."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.base.errors import CallerError

@@ -18,8 +18,6 @@ Tools: `free N` (frees everything in steps of N records), `once N` (frees one st
 `records` (lists flags, depth and previous revision), `sessions`, `hash`, `reset`.
 """
 
-from __future__ import annotations
-
 import re
 
 from kvnode._core.state.machine import Machine

@@ -3,8 +3,6 @@
 Most entries here have format 2. test_passes.py has what format 3 adds.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Checks with a virtual clock when automatic compaction runs, and at which revision."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.state.compactor import NEVER, Compactor, PeriodicCompactor, RevisionCompactor, compactor

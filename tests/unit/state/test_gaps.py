@@ -1,7 +1,5 @@
 """The applier jumps over keys that are compacted but not freed, and that changes no result."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests exactly how much time the lessor's pauses and grace periods take out of lease time."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.state.lessor import (

@@ -3,8 +3,6 @@
 See test_lease_time.py for the exact length of pauses.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests that the member table follows configuration changes and agrees with Raft."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """From format 3 on, a writer's first three passes over each key are free."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """A publication is applied whole, and only if the compared keys have not changed."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests that the NOSPACE alarm is raised at the quota and cleared well below it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.base.limits import MIB, QUOTA_CLEAR_PART

@@ -1,7 +1,5 @@
 """Databases open, grow and are copied within little address space."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """Tests that a large file is emptied in steps, and a small one without a pause."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Checks the invariants of storage/flusher on a real database."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -1,7 +1,5 @@
 """Tests building a generation: copying during writes, catching up, switching, interruptions."""
 
-from __future__ import annotations
-
 import select
 import shutil
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A file of LMDB's other release series is refused, and only a corrupt one is called corrupt."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing, suppress
 from pathlib import Path

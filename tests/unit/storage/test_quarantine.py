@@ -1,7 +1,5 @@
 """Tests the quarantine file, repair from a snapshot, and the related frames."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """Tests the in-memory LMDB reader tables. Each generation has one, shared by all processes."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests that the scrubber and verify accept intact stores and detect each kind of corruption."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import struct

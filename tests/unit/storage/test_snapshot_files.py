@@ -1,7 +1,5 @@
 """Tests creating, receiving and installing real snapshots, with a crash at each step."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -1,7 +1,5 @@
 """Opens a real generation after a shutdown, a crash, a restart of the writer, or corruption."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """The CI tools: a failed test is retried once, and a slice of slow tests meets its deadline."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

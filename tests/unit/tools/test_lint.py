@@ -1,7 +1,5 @@
 """The checks of `make lint` find what they are meant to find."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Each linter finds a fault in a new file, and leaves out the exempt files."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

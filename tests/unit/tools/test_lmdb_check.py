@@ -1,7 +1,5 @@
 """The tarball, the wheels and the image are built only with LMDB 0.9."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The build on small machines and for old servers, and what it says on systems other than Linux."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The suite's own plugins: the user's shell, skipped tests, and processes that are left behind."""
 
-from __future__ import annotations
-
 import os
 import re
 import select

@@ -1,7 +1,5 @@
 """When the tests' helpers count a process as ended."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

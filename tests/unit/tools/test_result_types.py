@@ -1,7 +1,5 @@
 """Cython and the lint together refuse code that mixes the types of results."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What tools/setup.sh does on a machine that lacks something. Scripts stand in for its programs."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,9 +1,8 @@
 """The tests and the node run current binaries, and no patch of one is silently ignored."""
 
-from __future__ import annotations
-
 import os
 import shutil
+import tomllib
 from importlib import import_module
 from pathlib import Path
 
@@ -20,6 +19,17 @@ from tools import checks
 needs_binaries = pytest.mark.skipif(
     typed_modules.runs_from_source(), reason="KVNODE_FROM_SOURCE is set"
 )
+
+
+def test_ruff_keeps_exactly_the_typed_modules_in_the_syntax_of_cython():
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["ruff"]
+    patterns = [Path(key) for key in settings["per-file-target-version"] if "kvnode/" in key]
+    listed = [
+        ROOT / pattern.with_stem(stem)
+        for pattern in patterns
+        for stem in pattern.stem.strip("{}").split(",")
+    ]
+    assert sorted(listed) == typed_modules.sources()
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """How `make test-upstream` judges a Go test's output, and that its list of failures is sound."""
 
-from __future__ import annotations
-
 import tomllib
 
 import pytest

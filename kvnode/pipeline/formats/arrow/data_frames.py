@@ -4,8 +4,6 @@ Libraries export some of their types wrongly, and Arrow's schema does not show t
 of pandas, Polars and DuckDB are checked before their export.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import suppress

@@ -10,8 +10,6 @@ No Python object is converted to Arrow here, not even the argument of a compute 
 would import pandas for that, which takes as long as 200,000 rows.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Converts a frame of pandas to Arrow, or refuses it where pandas' own export would lose data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

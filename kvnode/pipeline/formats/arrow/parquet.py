@@ -1,7 +1,5 @@
 """Reads the rows of a Parquet file, a few at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import partial
 from tempfile import SpooledTemporaryFile

@@ -1,7 +1,5 @@
 """Reads the rows of Arrow's record batches. A row's number, from 1, takes the place of its line."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

@@ -4,8 +4,6 @@ A gzip file can expand a thousandfold, and all of it may be one line. So the lim
 checked here, below the readers of lines.
 """
 
-from __future__ import annotations
-
 import shutil
 import zlib
 from collections.abc import Iterator

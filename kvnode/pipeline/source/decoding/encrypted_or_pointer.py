@@ -3,8 +3,6 @@
 Many of them are valid in some format. Any text is a valid .properties file, for example.
 """
 
-from __future__ import annotations
-
 import re
 
 _BY_START = [

@@ -5,8 +5,6 @@ say FILE in place of the file's name, which an untrusted pull request may have c
 has its own name, so that the parts of a table don't overwrite each other.
 """
 
-from __future__ import annotations
-
 import re
 
 from kvnode.pipeline.formats.detection import PARQUET_START

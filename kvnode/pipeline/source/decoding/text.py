@@ -1,7 +1,5 @@
 """Decodes a file. A byte order mark selects UTF-8 or UTF-16, and nothing is guessed."""
 
-from __future__ import annotations
-
 import codecs
 import re
 from collections.abc import Iterable, Iterator

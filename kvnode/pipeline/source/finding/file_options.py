@@ -1,7 +1,5 @@
 """Finds the options of each file, from the patterns under `files` in .kvnode.yml."""
 
-from __future__ import annotations
-
 from kvnode.pipeline.selection import is_required, unmatched_pattern
 from kvnode.pipeline.source.ignoring import PathPatterns
 from kvnode.pipeline.source.options import OPTIONS_FILE, Shape, combine, overlay

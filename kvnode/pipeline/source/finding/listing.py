@@ -4,8 +4,6 @@ An option that would have no effect is an error. The import would otherwise publ
 meant to be ignored, or prune keys that were meant to be excluded.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

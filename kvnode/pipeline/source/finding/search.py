@@ -9,8 +9,6 @@ A source may be an untrusted pull request. So by default, no link may lead out o
 a .git folder, which can hold the job's token.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat

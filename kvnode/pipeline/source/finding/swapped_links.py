@@ -9,8 +9,6 @@ last file is read. If none has changed, all files belong to one version. Files t
 place are not noticed.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import PurePath

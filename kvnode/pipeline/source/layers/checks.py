@@ -1,7 +1,5 @@
 """Refuses layers that would not override what their author meant them to."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain

@@ -4,8 +4,6 @@
 whether an author wrote a map there. If none did, it is joined to the names below it again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A document that lands on earlier data is a JSON Merge Patch (RFC 7396): maps mer
 and anything else replaces what is beneath it. In any other document, null is an ordinary value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain

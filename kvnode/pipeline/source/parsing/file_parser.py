@@ -1,7 +1,5 @@
 """Finds out the format of a file, decodes it as that format requires, and calls its reader."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from io import BytesIO

@@ -6,8 +6,6 @@ spelled with such characters, so those don't count where they are needed. The ot
 characters (Cc), and spaces such as U+00A0 (Zs) at either end of a name.
 """
 
-from __future__ import annotations
-
 import re
 from unicodedata import category
 

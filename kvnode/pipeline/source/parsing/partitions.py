@@ -1,7 +1,5 @@
 """Reads the columns that Spark and Hive keep in the names of folders: region=eu/part-0.csv."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import unquote
 

@@ -1,7 +1,5 @@
 """Parses a file of settings."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from pathlib import Path
 

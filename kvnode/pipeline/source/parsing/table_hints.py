@@ -4,8 +4,6 @@ Users follow such advice as it is written. So a suggested key is first tried on 
 of Consul or etcd is never called a table, which would store its values in base64.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Finds the keys that two files, or two places in one file, both claim."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
 

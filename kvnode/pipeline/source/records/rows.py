@@ -1,7 +1,5 @@
 """Turns the rows of a stream into records, a batch at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import repeat

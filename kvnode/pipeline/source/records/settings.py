@@ -1,7 +1,5 @@
 """Turns a tree of settings into records: `db: {port: 5432}` is the key db/port with 5432."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

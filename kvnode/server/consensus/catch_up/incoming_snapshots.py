@@ -18,8 +18,6 @@ Invariants:
   2. The applier receives no entries between a snapshot's record and INSTALL.
 """
 
-from __future__ import annotations
-
 import logging
 from enum import Enum, auto
 from itertools import pairwise

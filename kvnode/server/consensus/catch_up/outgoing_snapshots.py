@@ -18,8 +18,6 @@ Invariants:
   3. No file is created or sent while this member's state is in doubt, and none from before is kept.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -19,8 +19,6 @@ Invariants
 Messages may be lost, repeated or reordered. `now` is monotonic time in seconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum

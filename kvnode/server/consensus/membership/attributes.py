@@ -5,8 +5,6 @@ its *incarnation*, which identifies this start of the data directory
 (safeguards/stale_copy_detector).
 """
 
-from __future__ import annotations
-
 from kvnode import __version__
 from kvnode.base import versions
 from kvnode.net.members import MemberOp

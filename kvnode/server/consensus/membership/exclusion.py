@@ -9,8 +9,6 @@ In the first two cases it also *fences off* the directory: it leaves a note ther
 later starts fail.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

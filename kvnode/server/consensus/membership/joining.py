@@ -3,8 +3,6 @@
 Such a node asks for the member table. With --auto-join, it may also ask to be added.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from kvnode.base.codes import Code

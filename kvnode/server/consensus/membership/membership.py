@@ -11,8 +11,6 @@ Each part has one job:
     exclusion   stops this member if it was removed, or is outdated
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.net.frames import Frame, Members

@@ -15,8 +15,6 @@ may still fail.
 Invariant: only the success of requests depends on a notice, and never the safety of a change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.config.node_config import Config

@@ -4,8 +4,6 @@ A new member starts as a learner, so that it can't endanger the quorum. A member
 added as a learner is not promoted here.
 """
 
-from __future__ import annotations
-
 import logging
 
 from kvnode.net.members import MemberOp

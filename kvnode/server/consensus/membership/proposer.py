@@ -11,8 +11,6 @@ Invariants:
      quorum of the rest responds.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

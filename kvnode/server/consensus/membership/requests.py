@@ -17,8 +17,6 @@ Invariants:
      leader can't tell how long another node's request has been waiting in its sockets.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ when an entry commits. The *member table* (state/members) adds names, URLs and t
 applier sends it after it has applied the same entry, so the table may lag.
 """
 
-from __future__ import annotations
-
 import logging
 
 from kvnode.base.connections.ports import canonical_urls

@@ -15,8 +15,6 @@ Invariants:
      The WAL can't help it, because the deletes that free space come after the puts that don't fit.
 """
 
-from __future__ import annotations
-
 import logging
 
 from kvnode._core.shared.counters import (

@@ -9,8 +9,6 @@ sends heartbeats, and chooses among the healthy voters that respond (`member_hea
 falls silent, it chooses again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 

@@ -13,8 +13,6 @@ Nothing here acts on a problem. A healthy member can show one for a moment, so c
 before they refuse anything.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from enum import Enum

@@ -25,8 +25,6 @@ Invariants:
 docs/internals/cluster.md lists what can't be detected.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Mapping
 

@@ -12,8 +12,6 @@ down. docs/internals/safeguards.md has the times.
 This module also triggers the early election after startup, and reports late heartbeats.
 """
 
-from __future__ import annotations
-
 import logging
 
 from kvnode._core.shared import metrics

@@ -9,8 +9,6 @@ clients with the largest accounts. docs/internals/memory.md lists what a client 
 allocate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

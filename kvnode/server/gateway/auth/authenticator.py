@@ -3,8 +3,6 @@
 Tokens are issued by `simple_tokens` or by `jwt_tokens`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING

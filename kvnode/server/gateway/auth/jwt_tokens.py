@@ -7,8 +7,6 @@ The key files are checked every second. A new key invalidates the tokens of the 
 changed file can't be read, the old key stays in use.
 """
 
-from __future__ import annotations
-
 import base64
 import logging
 import math
@@ -154,7 +152,7 @@ class SignedTokens:
         try:
             claims = jwt.decode(token, self.keys.verifying_key, options=CHECKS)
             expires = float(claims.get("exp", math.inf))
-        except (jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError):
+        except jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError:
             return Login(USER_INVALID)
         name = claims.get("username")
         revision = claims.get("revision")

@@ -19,15 +19,13 @@ Invariants:
   2. About COUNTS_MAX counts are kept, and at most twice as many penalties.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import count
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from kvnode.base.connections.source_address import SocketAddress, host_of, source_of
 
@@ -36,9 +34,6 @@ FEW_ATTEMPTS = 4
 MOVES_MAX = 256  # bounds the work of one `take`
 WRONG_PENALTY = 1.0
 RIGHT_PENALTY = 0.001  # so that a flood of right passwords can't keep other addresses waiting
-
-_Item = TypeVar("_Item", bound=Hashable)
-_Rank = TypeVar("_Rank", bound=tuple[float, ...])
 
 
 @dataclass(eq=False, repr=False)
@@ -65,20 +60,20 @@ class _LoginRank(NamedTuple):
     negated_arrival: int
 
 
-class _Ranking(Generic[_Item, _Rank]):
+class _Ranking[Item: Hashable, Rank: tuple[float, ...]]:
     """Items in the order of their ranks, the lowest first. No two ranks may be equal."""
 
     def __init__(self) -> None:
-        self.ranks: dict[_Item, _Rank] = {}
-        self.order: list[tuple[_Rank, _Item]] = []
+        self.ranks: dict[Item, Rank] = {}
+        self.order: list[tuple[Rank, Item]] = []
 
-    def place(self, item: _Item, rank: _Rank) -> None:
+    def place(self, item: Item, rank: Rank) -> None:
         """Adds an item, or moves it."""
         self.discard(item)
         self.ranks[item] = rank
         insort(self.order, (rank, item))
 
-    def discard(self, item: _Item) -> None:
+    def discard(self, item: Item) -> None:
         if item in self.ranks:
             del self.order[bisect_left(self.order, (self.ranks.pop(item), item))]
 

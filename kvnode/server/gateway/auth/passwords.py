@@ -16,8 +16,6 @@ Invariants:
      a wrong guess by the lack of a quick answer, without waiting for bcrypt.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import secrets

@@ -15,8 +15,6 @@ Invariants:
   2. A gateway caches only tokens that were recently used there.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import secrets

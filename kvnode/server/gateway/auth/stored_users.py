@@ -5,8 +5,6 @@ user by a *number*, which is never reused. A new password brings a new number, w
 earlier logins. `_core/auth/records` has the layouts.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode._core.auth.records import (

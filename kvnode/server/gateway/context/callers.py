@@ -1,7 +1,5 @@
 """A client that waits for a response, and the callbacks that deliver one."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any

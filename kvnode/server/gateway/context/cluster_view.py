@@ -4,8 +4,6 @@ A gateway serves clients, and only the consensus process talks to the other memb
 also have the *format in force*: the version of the encoding that all members must write.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from kvnode._core.shared.counters import CONSENSUS_LIVENESS, LEADER_ID, SharedCounters

@@ -6,8 +6,6 @@ decided whether the caller may use the RPC at all. The handlers decide whose rec
 see.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from typing import Any

@@ -8,8 +8,6 @@ Invariants:
   2. A message that can't be decoded ends its call and never reaches the handler.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

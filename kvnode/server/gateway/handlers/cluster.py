@@ -5,8 +5,6 @@ itself. The rules are in server/consensus/membership/proposer. As in etcd, the h
 revision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The error that a handler raises to refuse a call. Status codes and texts are in `base/codes`."""
 
-from __future__ import annotations
-
 from kvnode.base.codes import NEAREST, STATUS, Code, Grpc
 from kvnode.base.errors import CallerError
 

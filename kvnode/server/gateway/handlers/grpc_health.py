@@ -7,8 +7,6 @@ A learner and a member in quarantine refuse new calls of this service, as they r
 Watches that are already open get NOT_SERVING, and SERVING again after the repair.
 """
 
-from __future__ import annotations
-
 from kvnode.base.codes import Code, Grpc
 from kvnode.proto.health_pb2 import HealthCheckRequest, HealthCheckResponse, HealthListResponse
 from kvnode.server.gateway.handlers.calls import Reply

@@ -1,7 +1,5 @@
 """Handlers of kvnodepb.Load. The work is done in server/gateway/load."""
 
-from __future__ import annotations
-
 from kvnode.base.codes import Grpc
 from kvnode.base.text.log_text import log_text
 from kvnode.proto import kvnodepb_pb2 as kvnodepb

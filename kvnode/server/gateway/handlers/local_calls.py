@@ -5,8 +5,6 @@ a client's call, but without a socket. So each RPC has one implementation, with 
 checks. It advances in *turns*, in which the gateway handles all its queued requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

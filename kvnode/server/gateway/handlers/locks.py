@@ -16,8 +16,6 @@ cancelled call after its retry has won on another member. The retry then loses t
 that the key guards fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager, closing, suppress

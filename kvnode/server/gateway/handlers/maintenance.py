@@ -3,8 +3,6 @@
 Responses have a header only where etcd 3.7 sends one, with the same fields filled in.
 """
 
-from __future__ import annotations
-
 import re
 
 from google.protobuf.message import Message

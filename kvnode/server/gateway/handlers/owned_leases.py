@@ -5,8 +5,6 @@ here, page by page, in order to *purge* them. The Purge RPC needs no handler, be
 path of a LeaseRevoke.
 """
 
-from __future__ import annotations
-
 from google.protobuf.message import Message
 
 from kvnode._core.lease.owners import owned_leases

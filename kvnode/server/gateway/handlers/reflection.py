@@ -3,8 +3,6 @@
 Versions v1 and v1alpha use the same messages under different names.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 from weakref import WeakKeyDictionary

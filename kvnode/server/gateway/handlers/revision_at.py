@@ -1,7 +1,5 @@
 """The handler of kvnodepb.History. `_core/mvcc/revision_times` finds the revision of a time."""
 
-from __future__ import annotations
-
 from google.protobuf.message import Message
 
 from kvnode._core.state.backup_names import backup_names

@@ -4,8 +4,6 @@ KV, Watch and Lease are compiled and are registered elsewhere. The body of a nat
 message of the matching RPC and goes to the same handler, so both protocols behave alike.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

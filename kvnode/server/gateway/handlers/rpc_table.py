@@ -3,8 +3,6 @@
 Routing, the JSON gateway and reflection all use it, so the schema is defined in one place.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 
 from google.protobuf.descriptor import MethodDescriptor

@@ -4,8 +4,6 @@ One event can wake thousands of tasks: a connection closes, or a key that they a
 asyncio would run them all before it reads from any other client.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A *format* is the version of what members store and send. Upgraded members keep 
 which is *in force*, until the operator finishes the upgrade. Until then, a downgrade is possible.
 """
 
-from __future__ import annotations
-
 from google.protobuf.message import Message
 
 from kvnode.base.codes import Code

@@ -8,8 +8,6 @@ Invariants:
   4. The application never runs while nghttp2 parses input or the streams are flushed.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from kvnode._core.shared import connection_errors, metrics, refusals

@@ -15,8 +15,6 @@ code 3, and an oversized body 413.
 A call of BLOCKING_RPCS is cancelled with code 1, even if its client only half-closes.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

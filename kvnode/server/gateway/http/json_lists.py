@@ -12,8 +12,6 @@ Invariants:
      Its response is held whole, like that of any other unary call.
 """
 
-from __future__ import annotations
-
 from kvnode._core.mvcc.range_reader import is_filtered
 from kvnode._core.mvcc.revision_set import RevisionSet
 from kvnode._core.shared.connection_errors import log

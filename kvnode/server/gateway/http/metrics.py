@@ -17,8 +17,6 @@ Invariants:
   2. Rendering changes nothing and sends no request to another process.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import math
@@ -142,7 +140,9 @@ def _sum_used(regions: Sequence[Region], meter: Meter) -> dict[int, list[int]]:
     sums: dict[int, list[int]] = {}
     for region in regions:
         for series, cells in region.read_used(meter).items():
-            sums[series] = list(map(operator.add, sums[series], cells)) if series in sums else cells
+            if series in sums:
+                cells = list(map(operator.add, sums[series], cells, strict=True))
+            sums[series] = cells
     return sums
 
 

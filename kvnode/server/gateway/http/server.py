@@ -16,8 +16,6 @@ Invariants:
      that the client sees the response instead of a reset.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import cached_property

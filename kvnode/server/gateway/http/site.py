@@ -5,8 +5,6 @@ database. The other gateways' numbers of watchers, connections and pending propo
 they last published.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import cached_property

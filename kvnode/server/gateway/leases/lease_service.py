@@ -18,8 +18,6 @@ Invariants:
   4. A keep-alive waits at most GATHER_SECONDS for others to share its frame.
 """
 
-from __future__ import annotations
-
 from asyncio import TimerHandle
 from math import inf
 

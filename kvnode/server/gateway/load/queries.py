@@ -15,8 +15,6 @@ Invariants:
      ignore queries, so this bounds what a flood of them costs the cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial

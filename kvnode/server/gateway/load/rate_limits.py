@@ -25,8 +25,6 @@ Invariants:
      Otherwise a write that its client has given up could overwrite newer ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -14,8 +14,6 @@ Invariants:
   3. All texts in a report are safe to print.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -23,7 +21,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from heapq import nlargest
 from itertools import chain
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from kvnode.base.codes import USER_OLD
 from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_name, author_of
@@ -41,8 +39,6 @@ RANGE_MARK = b"..."
 DEPTH_MAX = 128  # a sampled key has no more folders
 SAMPLES_MIN = 3  # that an estimate for one key needs; see `_hot_key_rows`
 CERTAIN_WEIGHT = 2  # below this weight, a sample overstates its key by less than one request
-
-_Name = TypeVar("_Name")
 
 
 class Sample(NamedTuple):
@@ -204,7 +200,7 @@ def _among_others(user: bytes, known_users: set[bytes]) -> Label:
     return (user if user in known_users else OTHERS), OTHERS, OTHERS
 
 
-def _top_names(columns: Iterable[Mapping[_Name, float]]) -> set[_Name]:
+def _top_names[Name](columns: Iterable[Mapping[Name, float]]) -> set[Name]:
     """Return the names that have one of the largest values in any column."""
     return {
         name

@@ -4,8 +4,6 @@ Invariant: each `done` is called once, even if the process that should respond d
 still have been executed in that case.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

@@ -13,8 +13,6 @@ Invariant: hashes run one at a time and use at most HASH_WORK per turn.
 Any number may wait, because each is charged to its connection, and leaves with it.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import NamedTuple

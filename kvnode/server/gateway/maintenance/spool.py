@@ -9,8 +9,6 @@ cleaned up after a crash. All methods block on the disk and may raise OSError.
 Invariant: at most SYNC_BYTES wait for writeback. More would delay the Raft log's fsync.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from io import FileIO

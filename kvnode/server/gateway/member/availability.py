@@ -9,8 +9,6 @@ A learner also serves serializable reads, as in etcd. If it is about to be promo
 everything: it can forward writes and confirm reads like any follower.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

@@ -12,8 +12,6 @@ If the change is not made, both end by themselves. The member's own flags say wh
 notice can stop its writes for long.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from functools import partial

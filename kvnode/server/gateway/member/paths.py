@@ -9,8 +9,6 @@ protocol.
 None of them has a socket or a thread, so the simulator uses them as they are.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 from math import inf

@@ -7,8 +7,6 @@ new session through the Raft log.
 Invariant: an incarnation's session is registered before the first write of a client is accepted.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

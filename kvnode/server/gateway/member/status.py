@@ -1,7 +1,5 @@
 """The state of this member, as Status, the probes and the metrics report it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

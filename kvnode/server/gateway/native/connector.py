@@ -1,7 +1,5 @@
 """Connects each accepted connection of the native port to the ROUTER, through a Unix socket."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

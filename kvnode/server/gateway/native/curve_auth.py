@@ -9,8 +9,6 @@ A request has seven frames: version, id, domain, address, identity, "CURVE", and
 A response has six: version, id, 200 or 400, reason, user, and metadata.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import zmq

@@ -7,8 +7,6 @@ client can resume it on another member and resend a write, which is still execut
 To wait for a *read index* is to wait until this member has applied all acknowledged writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

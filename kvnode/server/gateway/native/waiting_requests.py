@@ -5,8 +5,6 @@ counts those bytes against the connection's memory, and a connection with too ma
 etcd port, a call's stream does the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 
 from kvnode._core.shared.refusals import NO_MEMORY, report_ended_client

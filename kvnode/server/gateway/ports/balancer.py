@@ -11,8 +11,6 @@ Invariants:
      until it reports some. So a frozen or dead gateway delays new connections only once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

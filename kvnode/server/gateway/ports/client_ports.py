@@ -3,8 +3,6 @@
 The simulator has clients of its own, and creates nothing in this module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import ceil

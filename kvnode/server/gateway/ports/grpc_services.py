@@ -4,8 +4,6 @@ The frequent methods go to `handlers/grpc_kv`, and the rest to those in `handler
 watch and lease services add their own routes. The sockets belong to `listener`.
 """
 
-from __future__ import annotations
-
 import math
 
 from kvnode.base.codes import STATUS, Code, Kind

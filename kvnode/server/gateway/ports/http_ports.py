@@ -8,8 +8,6 @@ Invariant: the HTTP application is not imported before the gateway is ready, unl
 arrives at the metrics port.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from kvnode.server.gateway.context.turns import TurnScheduler

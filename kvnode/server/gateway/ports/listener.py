@@ -20,8 +20,6 @@ Invariants:
   6. New certificate files apply to new connections. Existing ones stay open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable
@@ -340,7 +338,7 @@ class ClientListener:
                     spawn(native.open(sock, peer))
                 else:
                     spawn(ProtocolSniffer(self, port, sock).connect())
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 return
             except OSError as error:
                 log.warning("a connection can't be accepted: %s", error.strerror)

@@ -5,8 +5,6 @@ Invariants:
   2. A request is not decoded again, because that can take 20 times its size. It may be malformed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -14,8 +14,6 @@ Invariants:
   3. A request that finds no room is counted.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable, Mapping

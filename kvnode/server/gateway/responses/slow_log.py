@@ -16,8 +16,6 @@ limit.
 Invariant: at most LINES_MAX lines a second are written. The rest are counted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -8,8 +8,6 @@ Each request gets a number, its *token*, which has nothing to do with a login. T
 in `OwnResponses` with that token. `OwnRequests.turn` then calls the request's done(code, body).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.base.codes import USER_NODE, Code

@@ -10,8 +10,6 @@ Invariants:
   3. The temporary files have no names, so a process that is killed leaves no copy of the data.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -10,8 +10,6 @@ their original results, and one that needs the lost value fails.
 Invariant: no value is made up, and no readable revision lacks an overwritten value.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 from hashlib import sha256

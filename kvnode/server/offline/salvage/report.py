@@ -1,7 +1,5 @@
 """What a salvage tells the operator."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 

@@ -4,8 +4,6 @@ Invariant: corruption never turns authentication off. If its state is lost, it i
 database is known to have no user root. If root itself is lost, it gets a new random password.
 """
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 
@@ -152,7 +150,7 @@ def _is_record(kind: type[authpb.User | authpb.Role], name: bytes, message: byte
     """An entry with a correct checksum may still come from a page of another tree."""
     try:
         check_record(kind, name, message)
-    except (CallerError, CorruptionError):
+    except CallerError, CorruptionError:
         return False
     return True
 

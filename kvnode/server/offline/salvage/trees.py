@@ -9,8 +9,6 @@ The children use the package `lmdb`, because it can read backward, and without a
 Invariant: the database's folder does not change.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import os
 import resource

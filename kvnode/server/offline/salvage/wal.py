@@ -11,8 +11,6 @@ Invariants:
      the last sync mark. Otherwise the corrupt bytes may have held further entries.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

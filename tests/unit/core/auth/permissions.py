@@ -1,7 +1,5 @@
 """A state machine with authentication enabled, and a user with limited permissions."""
 
-from __future__ import annotations
-
 from google.protobuf.message import Message
 
 from kvnode._core.state.machine import Machine

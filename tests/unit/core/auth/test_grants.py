@@ -1,7 +1,5 @@
 """Checks whether adjacent, overlapping and open-ended permissions cover a request."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A user needs write access to all keys of a lease, although the applier visits each only once."""
 
-from __future__ import annotations
-
 import random
 import time
 

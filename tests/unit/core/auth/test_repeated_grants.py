@@ -1,7 +1,5 @@
 """From format 3 on, a grant replaces every permission with its range (etcd#21845)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode._core.auth.records import ROLE

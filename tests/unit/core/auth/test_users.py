@@ -1,7 +1,5 @@
 """Tests aspects of users in the state machine that tests/differential cannot compare with etcd."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

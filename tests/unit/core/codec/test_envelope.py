@@ -1,7 +1,5 @@
 """Checks the envelope format against golden bytes and the reference implementation."""
 
-from __future__ import annotations
-
 import random
 import re
 from pathlib import Path

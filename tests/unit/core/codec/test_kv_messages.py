@@ -1,7 +1,5 @@
 """Checks the codec for etcd's messages against protobuf and the reference implementation."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

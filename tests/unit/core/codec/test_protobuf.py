@@ -1,7 +1,5 @@
 """Compares the hot-path codecs with google.protobuf on random and corrupted messages."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Checks which requests are valid, by examples and against the reference implementation."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests watch messages against protobuf, and the interest index against plain sets."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

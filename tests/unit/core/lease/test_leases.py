@@ -1,7 +1,5 @@
 """Leases in the state machine: each request's effect and events, corruption, and retries."""
 
-from __future__ import annotations
-
 import random
 import struct
 

@@ -1,7 +1,5 @@
 """Leases remember who granted them, and a purge checks that when it is applied."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Executes a Range in each of its ways: at once, in steps, and in a Txn."""
 
-from __future__ import annotations
-
 import random
 
 from kvnode._core.mvcc.range_reader import RangeReader

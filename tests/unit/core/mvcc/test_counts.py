@@ -1,7 +1,5 @@
 """The stored counts are exact, so a Range does not visit keys that it does not return."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Iterator

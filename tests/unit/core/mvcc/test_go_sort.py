@@ -1,7 +1,5 @@
 """go_sort leaves ties exactly where Go's sort.Sort leaves them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Checks HashKV against its reference, with compaction and garbage collection between steps."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

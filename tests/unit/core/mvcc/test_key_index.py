@@ -1,7 +1,5 @@
 """Checks the key index against its reference implementation: long keys, scans, history, GC."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

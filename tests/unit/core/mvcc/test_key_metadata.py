@@ -1,7 +1,5 @@
 """Metadata beside a key, in the state machine and in watches. `Pair` compares with the model."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import product
 

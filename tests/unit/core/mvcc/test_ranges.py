@@ -1,7 +1,5 @@
 """Compares Range with the reference implementation: all options, both stores, in steps or not."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests storage records against the reference implementation and with corrupt input."""
 
-from __future__ import annotations
-
 import random
 import struct
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Times, authors and messages in the state machine, and the search for a time's revision."""
 
-from __future__ import annotations
-
 import random
 import struct
 from contextlib import closing

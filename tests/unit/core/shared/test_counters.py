@@ -1,7 +1,5 @@
 """The records of the gateways in the shared counters."""
 
-from __future__ import annotations
-
 from kvnode._core.shared import counters as slots
 from kvnode._core.shared.counters import READING, gateway_slot
 from tests.unit.server.gateway.one_member import new_counters

@@ -1,7 +1,5 @@
 """Tests the shared meters: regions, histogram buckets and persistence across restarts."""
 
-from __future__ import annotations
-
 import os
 import struct
 import subprocess

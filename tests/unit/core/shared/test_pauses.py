@@ -4,8 +4,6 @@ Each operation that can pause runs under a work clock that jumps at random readi
 that jumps at every reading. It must finish, with the same answer and state as without pauses.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import random

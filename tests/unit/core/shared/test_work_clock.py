@@ -3,8 +3,6 @@
 The store sleeps in each lookup. A busy machine makes it sleep longer, which only shortens steps.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

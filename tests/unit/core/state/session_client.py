@@ -1,7 +1,5 @@
 """A client with a session, in front of the state machine."""
 
-from __future__ import annotations
-
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (
     Group,

@@ -1,7 +1,5 @@
 """DOWNGRADE and RECORD_BACKUP each store one value, which the state hash covers."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """Compares the state machine with the model on random logs, with crashes, batching and GC."""
 
-from __future__ import annotations
-
 import random
 import struct
 from pathlib import Path

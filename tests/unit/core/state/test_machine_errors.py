@@ -1,7 +1,5 @@
 """Tests how the state machine handles corruption, store failures and malformed input."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

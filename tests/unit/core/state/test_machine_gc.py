@@ -1,7 +1,5 @@
 """Garbage collection is complete, takes linear time, can resume, and spares active reads."""
 
-from __future__ import annotations
-
 import random
 import struct
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """What sessions store is bounded, in the same way on every member."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Tests sessions: retries, deduplication, limits, ownership and exactly-once execution."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

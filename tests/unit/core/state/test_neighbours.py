@@ -1,7 +1,5 @@
 """The cost of a request does not depend on what is stored, or was deleted, next to its keys."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode._core.auth.records import records_end

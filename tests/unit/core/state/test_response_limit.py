@@ -1,7 +1,5 @@
 """A member's limit on the size of responses changes what it answers, and never its state."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode._core.shared.work import work_done

@@ -1,7 +1,5 @@
 """Random operations on a store's trees, performed on the store and on its oracle."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from hypothesis import strategies as st

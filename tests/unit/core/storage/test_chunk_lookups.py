@@ -1,7 +1,5 @@
 """The stores take shortcuts in TREE_REVS. None of them may change what a lookup finds."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests features specific to LmdbStore: growth, failed commits, other processes, renewal."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The invariants of memtable.pyx (T), layered_store.pyx (L) and memtable_registry.py (R)."""
 
-from __future__ import annotations
-
 import os
 import random
 import resource

@@ -1,7 +1,5 @@
 """Tests the timer that paces a thread's writes."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

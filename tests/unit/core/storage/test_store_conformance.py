@@ -1,7 +1,5 @@
 """Checks that each store behaves like the reference. test_memtable.py has more on layers."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 

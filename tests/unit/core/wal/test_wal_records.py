@@ -1,7 +1,5 @@
 """WAL record framing: golden bytes, the reference implementation, the entry table and fuzzing."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

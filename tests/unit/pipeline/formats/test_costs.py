@@ -1,7 +1,5 @@
 """A long value takes memory in proportion to its size, whether it is valid or not."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """YAML, JSON, TOML, .env, .properties, and the exports of Consul and etcdctl."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 

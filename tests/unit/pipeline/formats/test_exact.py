@@ -1,7 +1,5 @@
 """Generated documents come back from an exact import as they were."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from pathlib import Path

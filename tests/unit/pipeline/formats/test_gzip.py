@@ -1,7 +1,5 @@
 """A gzip file is read completely or refused, and cannot expand without bound."""
 
-from __future__ import annotations
-
 import random
 from gzip import compress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An INI value is read as its program reads it, or it is refused with a remedy that works."""
 
-from __future__ import annotations
-
 import configparser
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An unquoted setting loses the spaces and invisible marks at its ends, in every format."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

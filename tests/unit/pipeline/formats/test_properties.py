@@ -1,7 +1,5 @@
 """Properties are read as Java reads them, and split into documents as Spring Boot does."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import javaproperties

@@ -1,7 +1,5 @@
 """Tables as programs and spreadsheets write them: each is read correctly, or refused."""
 
-from __future__ import annotations
-
 import csv
 import json
 from io import StringIO

@@ -1,7 +1,5 @@
 """A real applier whose turns and clock a test controls."""
 
-from __future__ import annotations
-
 import select
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The audit lines of a purge."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.base.codes import Kind

@@ -1,7 +1,5 @@
 """The applier's defragmenter and snapshot copier over a real database and a real event loop."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A busy applier still collects garbage and defragments. The tests count work, not time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

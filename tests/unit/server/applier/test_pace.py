@@ -1,7 +1,5 @@
 """Writes slow down during a slow flush, and don't stop. All times are simulated."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path

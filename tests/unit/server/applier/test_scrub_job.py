@@ -1,7 +1,5 @@
 """When the scrubber runs, how much time it takes, and when a database counts as verified."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from unittest.mock import Mock
 

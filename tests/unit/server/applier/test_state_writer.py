@@ -1,7 +1,5 @@
 """Tests that the applier stops before the entry that puts a newer format in force."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

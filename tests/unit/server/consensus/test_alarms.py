@@ -1,7 +1,5 @@
 """A change of the NOSPACE alarm is proposed once per term each time a threshold is crossed."""
 
-from __future__ import annotations
-
 from kvnode.base.limits import MIB, QUOTA_CLEAR_PART
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.consensus.safeguards.alarms import QuotaMonitor

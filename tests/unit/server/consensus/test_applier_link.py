@@ -3,8 +3,6 @@
 Even if entries are replaced in the log, only committed ones are applied, once each and in order.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import astuple
 from types import SimpleNamespace

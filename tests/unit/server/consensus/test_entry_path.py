@@ -4,8 +4,6 @@ Every applier must receive the same entries, whether they are single, batched or
 whichever member proposed them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import select

@@ -1,7 +1,5 @@
 """A member is corrupt if it disagrees with a majority at any index that they have in common."""
 
-from __future__ import annotations
-
 import random
 
 from kvnode.net.peers.peer_frames import HashMismatch

@@ -1,7 +1,5 @@
 """What a member reports and decides while databases are unverified, as large ones are for long."""
 
-from __future__ import annotations
-
 from unittest.mock import MagicMock, Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """How much of the Raft log is retained for lagging members."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """When a member counts as silent, so that an empty node may replace it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from unittest.mock import Mock
 

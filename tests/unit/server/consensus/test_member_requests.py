@@ -1,7 +1,5 @@
 """The response to a membership request says what became of it in a real Raft log."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import Mock, patch
 

@@ -1,7 +1,5 @@
 """Tests what consensus reports to the peer network when the member table changes."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from types import SimpleNamespace
 from typing import Any

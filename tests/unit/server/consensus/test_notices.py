@@ -1,7 +1,5 @@
 """When a member confirms the notice of its removal."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """Proposals and messages that consensus refuses never reach the Raft log."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

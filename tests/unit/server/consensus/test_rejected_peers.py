@@ -3,8 +3,6 @@
 Joining members get the member table.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

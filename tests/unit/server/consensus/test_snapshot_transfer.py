@@ -1,7 +1,5 @@
 """Tests snapshot transfers over a network that drops, duplicates, reorders and disconnects."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from dataclasses import replace

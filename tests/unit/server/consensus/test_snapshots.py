@@ -1,7 +1,5 @@
 """Only a whole snapshot is installed, and a failed transfer is reported to Raft once."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from threading import Event

@@ -1,7 +1,5 @@
 """The two rounds that admit a member after a start, on links in memory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

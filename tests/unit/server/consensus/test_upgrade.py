@@ -1,7 +1,5 @@
 """Tests the rounds of `upgrade finish`, with members that downgrade or fail meanwhile."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@
 `http2.open_local`, so a request takes the real path except for the sockets and the log.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from math import inf

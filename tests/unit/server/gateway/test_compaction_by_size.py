@@ -1,7 +1,5 @@
 """Runs the compaction mode `size` on a real database, with a clock that skips every wait."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import selectors

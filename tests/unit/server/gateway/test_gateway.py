@@ -1,7 +1,5 @@
 """Which requests a gateway serves or refuses, for example in quarantine or on a learner."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

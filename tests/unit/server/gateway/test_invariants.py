@@ -1,7 +1,5 @@
 """`Gateway.check` reaches the counters and queues of its parts, and notices a wrong one."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 import pytest

@@ -1,7 +1,5 @@
 """A turn of a gateway does a bounded amount of work, and clients that had to wait go first."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode._core.shared.work import QUEUE_SHARE

@@ -5,8 +5,6 @@ arrived. Unless the gateway polls again after sending, that request waits until 
 arrives.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """One corrupt block at the end of the WAL must not be mistaken for a torn write."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

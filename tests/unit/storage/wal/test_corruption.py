@@ -3,8 +3,6 @@
 In every case, recovery must either reject the WAL or lose only unacknowledged entries.
 """
 
-from __future__ import annotations
-
 import io
 import json
 from random import Random

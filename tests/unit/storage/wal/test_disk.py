@@ -1,7 +1,5 @@
 """Tests the WAL on a real disk: the writer thread, I/O errors, kill -9 and file modes."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -1,7 +1,5 @@
 """Each rule of recover.py on its own, with a WAL that no other rule would refuse or repair."""
 
-from __future__ import annotations
-
 import errno
 from typing import Any
 from unittest.mock import patch

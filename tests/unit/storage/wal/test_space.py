@@ -3,8 +3,6 @@
 A failed reservation refuses one call, but a write that meets a full disk stops the node.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 

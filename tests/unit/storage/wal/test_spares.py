@@ -1,7 +1,5 @@
 """Tests how spare segments are adopted, prepared, recycled and deleted."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from typing import Any

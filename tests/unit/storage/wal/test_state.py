@@ -1,7 +1,5 @@
 """The bytes of segment heads and snapshot records, as the tables in state.py give them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode._core.wal.wal_records import HEADER_BYTES, SEGMENT_HEAD, decode_header, segment_seed

@@ -4,8 +4,6 @@ See test_corruption.py and test_recovery.py for recovery, test_space.py for the 
 space, and test_disk.py for the real disk.
 """
 
-from __future__ import annotations
-
 import errno
 from itertools import combinations
 from random import Random

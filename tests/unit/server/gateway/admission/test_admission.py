@@ -1,7 +1,5 @@
 """Every request passes admission, which checks its user. The Raft log records that user."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Which clients the gateway disconnects when its measured memory is at the limit."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """What still passes on a connection whose client leaves large output unread."""
 
-from __future__ import annotations
-
 import pytest
 from google.protobuf.message import Message
 

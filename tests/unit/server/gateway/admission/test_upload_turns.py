@@ -1,7 +1,5 @@
 """Which large request may go on while a gateway's memory is tight."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from kvnode.base.limits import MIB

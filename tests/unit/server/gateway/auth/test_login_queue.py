@@ -1,7 +1,5 @@
 """Simulates floods of wrong logins that arrive five times faster than they are checked."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """A verified password skips bcrypt, but every guess needs it. The tests run the thread."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import runpy

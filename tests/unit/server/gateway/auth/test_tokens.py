@@ -1,7 +1,5 @@
 """Tests a gateway's JWT signing methods, simple token lifetimes and bcrypt passwords."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import datetime

@@ -1,7 +1,5 @@
 """A gateway's view follows commits and new generations, before any frame announces them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How a gateway timestamps its requests. tests/sim/test_deadlines.py tests this in a cluster."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Many calls at once on one connection: they wait, and floods are charged as work."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 

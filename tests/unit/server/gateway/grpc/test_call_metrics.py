@@ -1,7 +1,5 @@
 """Tests how Http2 counts calls in the metrics of RPCs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

@@ -3,8 +3,6 @@
 Covers normal calls, client errors, the closing of calls and connections, and floods.
 """
 
-from __future__ import annotations
-
 import gzip
 import random
 import struct

@@ -1,7 +1,5 @@
 """Tests Http2 without sockets: flow control, fairness, keep-alive, Python handlers and fuzzing."""
 
-from __future__ import annotations
-
 import base64
 import os
 import random

@@ -1,7 +1,5 @@
 """When an HTTP/2 connection acknowledges grpc-go's bandwidth pings, and other pings."""
 
-from __future__ import annotations
-
 import pytest
 from h2.events import DataReceived, PingAckReceived
 

@@ -1,7 +1,5 @@
 """Which requests are malformed: examples, and random header lists compared with a model."""
 
-from __future__ import annotations
-
 import random
 import re
 

@@ -1,7 +1,5 @@
 """Which input makes an HTTP/2 connection request a turn of the gateway."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

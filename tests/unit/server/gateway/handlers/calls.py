@@ -1,7 +1,5 @@
 """Calls the Python handlers that `routes` registers, by path and without HTTP/2."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

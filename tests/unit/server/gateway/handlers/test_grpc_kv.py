@@ -1,7 +1,5 @@
 """etcd's KV service on an in-process member: responses, errors, long ranges and limits."""
 
-from __future__ import annotations
-
 import random
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The handlers with a fake node. tests/ecosystem tests them over the network."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Checks the RPC table against the methods that etcd's clients call."""
 
-from __future__ import annotations
-
 from kvnode.proto import reflection_v1alpha_pb2, rpc_pb2
 from kvnode.server.gateway.handlers.rpc_table import RPCS, SERVICES
 

@@ -1,7 +1,5 @@
 """Many tasks are woken over several turns."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -5,8 +5,6 @@ raises Refused. A streaming handler also receives the `FakeCall`. `Served` runs 
 loopback port in the current event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable

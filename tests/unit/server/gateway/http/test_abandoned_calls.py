@@ -1,7 +1,5 @@
 """A JSON call that waits in a queue leaves it when its client closes the connection."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The access checks before routing apply to plain requests and to WebSockets."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.gateway.http.application import Application

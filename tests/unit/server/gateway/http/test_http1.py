@@ -1,7 +1,5 @@
 """HTTP/1.1 with a fake site: pages, the JSON gateway, limits, streams and WebSocket."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json

@@ -1,7 +1,5 @@
 """Compares the parser with h11. tests/node/protocols/test_http_etcd.py compares it with etcd."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Plain HTTP/2 requests, which Http2 passes to an application. No sockets are used."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The limits on a JSON body let legitimate requests through."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Checks the JSON mapping against Google's for valid input, and against etcd's error texts."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from contextlib import suppress

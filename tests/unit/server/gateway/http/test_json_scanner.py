@@ -1,7 +1,5 @@
 """The scanner agrees with Python's `json` on what is valid, and on where a value ends."""
 
-from __future__ import annotations
-
 import itertools
 import json
 

@@ -1,7 +1,5 @@
 """The HTTP application is loaded in the background, while clients are already connecting."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

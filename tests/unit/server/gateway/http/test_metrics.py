@@ -3,8 +3,6 @@
 tests/cluster/test_metrics.py compares names, types, labels and buckets with etcd.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import subprocess

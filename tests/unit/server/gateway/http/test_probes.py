@@ -1,7 +1,5 @@
 """Which health pages fail while a member starts, or when a process makes no progress."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Each message of a JSON stream is one HTTP chunk, but its text is never in memory as a whole."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tracemalloc

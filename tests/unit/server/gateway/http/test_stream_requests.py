@@ -1,7 +1,5 @@
 """The requests of a JSON stream are the same however TCP splits them."""
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from itertools import pairwise

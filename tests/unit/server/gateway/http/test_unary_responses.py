@@ -1,7 +1,5 @@
 """A unary response is one HTTP chunk, also if it is a list that is never in memory as a whole."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from typing import Any

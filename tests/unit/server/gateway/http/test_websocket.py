@@ -1,7 +1,5 @@
 """WebSockets with a fake site: the handshake, frames, pings, charges and the end."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Two users who call the lease service of a gateway without consensus."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 

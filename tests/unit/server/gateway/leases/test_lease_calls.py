@@ -1,7 +1,5 @@
 """Keep-alive streams keep the invariants of LeaseCalls, however they and their batches end."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A member in one process, with load tables and rate limits on a clock that the test moves."""
 
-from __future__ import annotations
-
 from google.protobuf.message import Message
 
 from kvnode.base.codes import Kind

@@ -1,7 +1,5 @@
 """A query gathers the gateways' answers, and the client merges them."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Which requests a rate limit delays, in which order, and which ones it lets through."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """What a gateway counts for each client and key, and the bounds of its tables."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.base.codes import Kind

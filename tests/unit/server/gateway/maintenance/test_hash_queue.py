@@ -1,7 +1,5 @@
 """Hashes wait for their turn, however many there are."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """What a gateway does before and after the removal or the promotion of its member."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

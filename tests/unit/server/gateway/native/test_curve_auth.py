@@ -1,7 +1,5 @@
 """Tests CURVE authentication on the native port, and the parsing of key files."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

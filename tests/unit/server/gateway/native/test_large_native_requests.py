@@ -1,7 +1,5 @@
 """Large native responses wait for their memory, and other requests of their clients go on."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 

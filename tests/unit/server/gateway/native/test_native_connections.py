@@ -1,7 +1,5 @@
 """The table of native connections keeps its invariants while clients come, fail and go."""
 
-from __future__ import annotations
-
 import random
 import socket
 from pathlib import Path

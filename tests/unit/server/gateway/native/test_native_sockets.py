@@ -1,7 +1,5 @@
 """What the gateway passes on to its ROUTER, and for how long it charges that."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """A native message that takes more than a share of a turn, and the messages that follow it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

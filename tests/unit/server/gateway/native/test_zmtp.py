@@ -1,7 +1,5 @@
 """Which ZMTP frames of a client reach libzmq, and how libzmq's output is counted."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """A client port with real sockets, served in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

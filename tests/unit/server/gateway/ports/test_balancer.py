@@ -1,7 +1,5 @@
 """A gateway leaves new connections to those that have fewer, as long as they are running."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.gateway.ports.balancer import DEFERRALS_MAX, ConnectionBalancer

@@ -1,7 +1,5 @@
 """Certificates on an in-process client listener: names, renewal and expiry."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The client port with real sockets: protocol detection, TLS, gRPC, and silent or slow clients."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

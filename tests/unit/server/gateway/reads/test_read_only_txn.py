@@ -1,7 +1,5 @@
 """A gateway serves read-only Txns in steps, and queues expensive writes."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.base.codes import STATUS, Code, Kind

@@ -1,7 +1,5 @@
 """Tests that garbage collection waits for a long read, but only for a limited time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 

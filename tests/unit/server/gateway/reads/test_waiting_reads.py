@@ -1,7 +1,5 @@
 """Large reads of many clients wait for memory, and clients that never read block nobody."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.base.limits import MIB

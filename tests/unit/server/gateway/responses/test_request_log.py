@@ -1,7 +1,5 @@
 """The log of refusals and requests has a bounded rate."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Tests that unary calls slower than --warning-unary-request-duration are recorded."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

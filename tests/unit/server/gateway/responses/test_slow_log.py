@@ -1,7 +1,5 @@
 """Tests the stages, the keys and the bounds of the lines for slow requests, without a node."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Tests that lagging watchers don't starve each other. Time is counted in turns."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.proto.rpc_pb2 import WatchResponse

@@ -1,7 +1,5 @@
 """Which revisions share a response."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.oracle.watch import WatchSpec

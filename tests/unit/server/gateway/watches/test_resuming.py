@@ -1,7 +1,5 @@
 """A client that resumes its watches one by one does not wait for a full batch each time."""
 
-from __future__ import annotations
-
 from kvnode._core.shared.work import work_done
 from tests.oracle.watch import WatchSpec
 from tests.support.in_memory.watching import Client, Site

@@ -1,7 +1,5 @@
 """Tests the watch hub on an in-memory store: full streams, compaction, progress and fragments."""
 
-from __future__ import annotations
-
 import os
 import random
 

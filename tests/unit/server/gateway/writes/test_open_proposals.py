@@ -1,7 +1,5 @@
 """Tests that a follower's gateway resends the proposals that are lost, and no others."""
 
-from __future__ import annotations
-
 import itertools
 from math import inf
 from types import SimpleNamespace

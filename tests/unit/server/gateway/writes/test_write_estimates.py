@@ -1,7 +1,5 @@
 """Under a memory limit, deletes that can't fit together stay out of the Raft log."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A write with a large response waits for memory before it is proposed. Small ones pass it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.base.limits import KIB, MIB

@@ -1,7 +1,5 @@
 """The slow-request log names the reason for which the scheduler has delayed a write."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -3,8 +3,6 @@
 Each gateway here has a state machine of its own, so the test decides when its results arrive.
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

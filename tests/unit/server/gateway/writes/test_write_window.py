@@ -1,7 +1,5 @@
 """A bulk load waits in the gateway, where other clients pass it (invariant 2 of the scheduler)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest
