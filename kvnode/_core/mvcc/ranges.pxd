@@ -45,7 +45,7 @@ ctypedef struct RangeState:
     bint more  # the limit has left out a key
     kv_buf at  # the key at which the next step starts
     BlockSpan span  # the next blocks to skip
-    bint span_sought  # a span was sought for the rest of the range, which is only counted
+    bint span_sought  # blocks to skip were sought for the rest of the range, which is only counted
     uint64_t unseen  # entries passed since the last skip that had no key at `revision`
     kv_buf scratch  # a chunked value by which the keys are sorted
     kv_buf second_scratch  # the other value of a comparison, or output that is only measured
@@ -55,7 +55,7 @@ ctypedef struct RangeState:
     size_t items_cap
     size_t items_at  # the next item to emit
     size_t items_bytes_max  # 0 = unbounded; beyond it range_step returns STATUS_NO_MEMORY
-    # A response that is not buffered takes two passes (gateway/long_reads). The first measures a
+    # A response that is not buffered takes two passes (reads/long_reads). The first measures a
     # message, and the second emits exactly the keys that the first has measured.
     bint sizing  # add the size of the output to `size` instead of appending it
     uint64_t size  # in bytes
