@@ -4,11 +4,10 @@
 
 Every key that the request reads or writes and every lease that it touches is checked, at any depth.
 The state machine checks a logged request at its position in the Raft log. The gateway checks a read
-against the snapshot that serves it.
+against the read snapshot that serves it.
 
 The permissions of a user's roles are merged into sorted spans on first use, and cached until the
-*epoch* changes. That number packs the auth revision and whether authentication is on. For example,
-read on [a, c) and [c, f) and write on b become:
+auth epoch (base/auth_epoch) changes. For example, read on [a, c) and [c, f) and write on b become:
 
     reads [a, f)      writes [b, b\\0)
 
@@ -378,8 +377,8 @@ cdef bint note_lease(Grants *grants, int64_t lease) noexcept nogil:
 cdef Code check_put(PermissionCheck *check, const PutReq *request) noexcept nogil:
     cdef Code code = check_keys(check.rights, request.key, NO_END, WRITE)
     # A user who may not revoke the lease must not attach a key to it. A gateway leaves that check
-    # to the applier. Its own could pause, and its verdict would then depend on the clock. Only a
-    # gateway sets `work_max`, so 0 means that this is the applier.
+    # to the applier. The gateway's own check could pause, and its result would then depend on the
+    # clock. Only a gateway sets `work_max`, so 0 means that this is the applier.
     cdef bint checks_lease = request.lease != 0 and check.grants.work_max == 0
     if code == CODE_OK and checks_lease and note_lease(check.grants, request.lease):
         code = check_lease(check, request.lease, WRITE)

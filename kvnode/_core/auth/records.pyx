@@ -11,10 +11,8 @@ The layout of TREE_AUTH. Integers are little-endian unless marked BE:
     "o" u32 number BE, u64 index BE, SHA-256        a user's tokens, least recently used first
     "next"              u32 the next user's number
 
-A user number is never reused. A password change assigns a new number, which invalidates earlier
-logins on every member. A token's `index` (`last_used_index` in the code) is that of the last entry
-that reported the token as in use, and `idle` is how many milliseconds it had been unused at that
-point.
+A token's `index` (`last_used_index` in the code) is that of the last entry that reported the token
+as in use, and `idle` is how many milliseconds it had been unused at that point.
 
 Example: the user `al` without password and roles, number 1:
 

@@ -2,14 +2,12 @@
 """Applies logged requests of etcd's Auth service to users, roles and tokens.
 
 The checks, their order and their error codes are etcd's, so the same requests lead to the same
-users, roles and auth revision. `role_grant_permission` describes the one exception. It runs inside
-the state machine's transaction. Passwords arrive as bcrypt hashes. See records.pyx for the stored
-layout.
+users, roles and auth revision. `role_grant_permission` describes the one exception. This code runs
+inside the state machine's transaction. Passwords arrive as bcrypt hashes. See records.pyx for the
+stored layout.
 
-A login names its user by a *number*, which is never reused. So a new number ends all of a user's
-logins. Tokens are logged too, so that every member accepts them. A token's `last_used_index` is the
-index of the last entry that reported it as in use. The *epoch* packs the auth revision and whether
-authentication is on into one number.
+Tokens go through the Raft log too, so that every member accepts them. A token's `last_used_index`
+is the index of the last entry that reported it as in use.
 
 Invariants:
 1. A refused request writes nothing: each of the `RULES` checks before it writes.

@@ -1,1 +1,4 @@
-"""Bounded readers, buffers, CRC32C and protobuf fields."""
+"""Bounded readers, buffers, CRC32C and protobuf fields, on which all formats are built.
+
+Read buf.h first, and then protobuf_fields.pxd.
+"""

@@ -1,7 +1,6 @@
 """The keys in the large buckets of a snapshot file, called names to tell them from clients' keys.
 
-A *bucket* is one table of etcd's database file. A *record* is one version of a client's key: `main`
-is its revision, and `sub` its position in that revision. A *stamp* is a revision's metadata.
+etcd_files defines bbolt bucket, and _core/mvcc defines record, `main` and `sub`. The names are:
 
     a record    u64 BE main, "_", u64 BE sub, and "t" if it is a tombstone
     a lease     u64 BE ID

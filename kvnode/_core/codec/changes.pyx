@@ -1,17 +1,17 @@
 """Collects a watch's events for the change files of a backup archive.
 
-A *backup archive* holds a continuous backup, for point-in-time recovery. Between its snapshots, it
-stores the events of a watch on all keys in *change files*. These hold events as a WatchResponse
-does, in field 11. A revision's *stamp* has its time, author and message. etcd sends none.
+Between its snapshots, a backup archive stores the events of a watch on all keys in change files
+(backup/files). These hold events as a WatchResponse does, in field 11. kvnode's events have stamps,
+and etcd's have none.
 
-A restored or cloned cluster can reach the same revision with other data. A *fingerprint*, which is
-a checksum of one revision, tells such clusters apart.
+A restored or cloned cluster can reach the same revision with other data. So this module also
+computes the fingerprints by which kvnode/backup tells such clusters apart.
 
 Invariants:
 1. `take` returns only whole revisions, without a hole, wherever the fragments end.
 2. The first collected event of a revision has its stamp, and no other has. A revision that arrives
    without one gets the time of its arrival.
-3. The times of what `take` returns neither step back nor leap forward by more than a day. A restore
+3. The times of what `take` returns neither step back nor jump forward by more than a day. A restore
    judges a file by its first and last time, so a jump of the clock must fall between two files.
 """
 

@@ -1,10 +1,9 @@
 """The envelope: how requests travel from a gateway into the Raft log, and results back.
 
 A gateway packs requests into a batch, the leader merges batches into one log entry, and the applier
-answers each group in it with results. A group is one (session, sequence) unit: it is executed
-whole, in one transaction, and has one outcome. A sender numbers the groups of its *session* with a
-*sequence*, so that a resent group is executed only once (state/sessions). All integers are
-little-endian.
+answers each request group in it with results. A group is executed whole, in one transaction, and
+has one outcome. Its session and sequence identify it, so that a resent group is executed only once
+(_core/state defines these terms). All integers are little-endian.
 
 Batch (a proposal, and the data of a log entry of type NORMAL):
 
@@ -45,8 +44,8 @@ Results (applier to gateway), groups one after the other, 24 bytes and the resul
     22 u16 zero
     24 results, each { u8 code, u8 kind, u16 work, u32 length } and the encoded response
 
-`work` is what the request has cost this applier, in steps of 256 units (shared/work), rounded down.
-It differs between members, so it is no part of an outcome. A repeated result has none.
+`work` is what the request has cost this applier, in multiples of 256 units (shared/work), rounded
+down. It differs between members, so it is no part of an outcome. A repeated result has none.
 
 A batch of one group with one request, kind PUT, body 0a 01 61 (session 7, sequence 1, lowest 1,
 member 9, incarnation 3, slot 5):

@@ -25,9 +25,9 @@ Decoding follows protobuf where clients could tell the difference:
    groups nested over 100 deep. The tenth byte of a varint must not exceed 1. This matches etcd's
    Go decoder and is stricter than protobuf's C decoder.
 5. Transactions nest at most TXN_DEPTH_MAX levels (CODE_NESTED_TOO_DEEP).
-6. A transaction's lists are allocated from the caller's *arena*, which frees them all at once. If
-   memory runs out, the arena's `err` is set and the result is CODE_UNAVAILABLE. A caller that
-   would make the result part of the replicated state must check `err` and stop.
+6. A transaction's lists are allocated from the caller's arena, which frees them all at once. If
+   memory runs out, the arena's `err` is set and the result is CODE_UNAVAILABLE. A caller that would
+   make the result part of the replicated state must check `err` and stop.
 
 There are no UTF-8 checks, because keys and values are bytes.
 """

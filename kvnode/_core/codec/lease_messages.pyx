@@ -1,16 +1,15 @@
 """Decodes and encodes etcd's lease messages, following the rules in kv_messages.pyx.
 
-A grant may lack an id, or ask for too short a TTL. The gateway *completes* it before it is logged.
-The state machine can't, because the id must be the same on every member and the minimum TTL depends
-on one member's election timeout. In protobuf the last value of a field wins, so the gateway appends
-the fields, and the client's bytes stay unchanged:
+A grant may lack an id, or ask for too short a TTL. The gateway fills in both before the grant is
+logged. The state machine can't, because the id must be the same on every member and the minimum TTL
+depends on one member's election timeout. In protobuf the last value of a field wins, so the gateway
+appends the fields, and the client's bytes stay unchanged:
 
     08 05                   TTL 5, no id
     08 05 10 ac 02          with id 300 appended
     08 01 10 07 08 02       TTL 1, id 7, with the minimum TTL 2 appended
 
-A *checkpoint* logs a lease's remaining time for the next leader. A *purge* is kvnode's own request:
-it revokes a lease only if the given user or address has granted it.
+Lease checkpoints and purges are decoded here too.
 
 The response encoders write the fields after the header, which kv_messages.put_header writes.
 """

@@ -1,10 +1,10 @@
 """Decodes a kvnodepb.PublishRequest without allocating memory.
 
-A *publication* applies many puts and deletes at one revision, or none of them, as an import of
-files needs. The client has compared its files with the store at `revision`. A *guard* makes the
-request fail if keys have changed since: its key or range must still have `count` keys, none of them
-modified later. A range ignores leased keys, those that match an *excluded* pattern, and with
-`allow_new` those created later. The *message* says why the change is made, like a commit message.
+An import compares its files with the store at `revision`, and then publishes the differences at one
+new revision, with a commit message. The request's guards make it fail if keys have changed in
+between. Each guard names a key or a range, which must still have `count` keys, none of them
+modified after `revision`. A guard of a range ignores leased keys, keys that match an excluded
+pattern, and with `allow_new` keys that were created later.
 
 A request may have 40 MiB, so its lists are not unpacked into arrays. Each is a count and a position
 in the body, from which `next_put` and its siblings decode one item at a time. As in protobuf,

@@ -1,6 +1,6 @@
 """Decodes, checks and encodes mvccpb.Stamp. The rules of kv_messages.pyx apply.
 
-A *stamp* says when a revision was written, by whom, and with which message.
+Example:
 
     c23e 08  0805 1202616c 1801       the field KeyValue.stamp: at 5 ms, by the user "al"
 

@@ -1,13 +1,12 @@
 # distutils: language = c++
 """Tracks when leases expire. This is the per-lease part of state/lessor.py.
 
-Only the leader's *lessor* tracks time, and keep-alives are not logged. So a new leader would start
-each lease at its whole TTL, and with frequent elections a long one would never expire. A
-*checkpoint* prevents that: it *persists* the remaining time through the Raft log.
+Only the leader's lessor tracks time, and keep-alives are not logged. So a new leader would start
+each lease at its whole TTL, and with frequent elections a long one would never expire. A lease
+checkpoint prevents that: it persists the remaining time through the Raft log.
 
-The lessor passes in stored leases, lease events (leases.pyx), keep-alives, and the *lease time* in
-microseconds. That is monotonic time minus the *pauses* in which no keep-alive could have arrived.
-Arrays of ids and times are bytes holding little-endian 64-bit integers.
+The lessor passes in stored leases, lease events (leases.pyx), keep-alives, and the lease time in
+microseconds. Arrays of ids and times are bytes holding little-endian 64-bit integers.
 
 Each lease has a slot in a hash table and an entry in a heap of expiry times. A keep-alive only
 updates the slot. When the old time arrives, the heap entry is pushed back with the new one. So a
@@ -22,10 +21,10 @@ Invariants:
 3. A persisted remaining time is cleared through the Raft log (`take_clears`) before a keep-alive is
    answered. If a lease of an hour was persisted at 10 minutes and then renewed, the next leader
    would otherwise end it after 10 minutes.
-4. A *listing*, the answer to LeaseLeases, takes many calls of `list_some`. It still has exactly the
-   leases that existed at its start.
+4. The answer to LeaseLeases takes many calls of `list_some`. It still has exactly the leases that
+   existed at its start.
 
-The lessor handles pacing, pauses and proposals.
+The lessor handles pacing, clock pauses and proposals.
 """
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -242,8 +241,8 @@ cdef class LeaseClock:
                 if slot == NULL or slot.revoking:
                     kv_store_u64(dst + NUMBER_BYTES * i, 0)
                     continue
-                # Lease time goes back when the lessor notices a pause late. A keep-alive must not
-                # shorten the lease then. The heap entry is moved later, in take_expired.
+                # Lease time goes back when the lessor notices a clock pause late. A keep-alive must
+                # not shorten the lease then. The heap entry is moved later, in take_expired.
                 slot.expiry = max(slot.expiry, now + slot.ttl * SECOND_US)
                 if count:
                     self.renewed += 1

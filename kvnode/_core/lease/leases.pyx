@@ -1,12 +1,11 @@
 """Leases in the state machine: their records and attached keys; grant, revoke and checkpoint.
 
 There is no clock here, because all members must reach the same state. The leader tracks the time,
-and learns of each change from a LeaseEvent. A lease ends when its revoke is applied. A *checkpoint*
-stores its remaining time, so that a new leader need not start at the whole TTL.
+and learns of each change from a LeaseEvent. A lease ends when its revoke is applied. A lease
+checkpoint stores its remaining time, so that a new leader need not start at the whole TTL.
 
 mvcc/lease_keys.pxd stores which keys are attached. It names a key by the revision (main, sub) of
-its latest version, its *record*. Garbage collection (GC) deletes the records that a compaction has
-discarded.
+its latest record (_core/mvcc).
 
 TREE_LEASES: key lease id, u64 BE (an int64 as its bits). Value:
 
@@ -17,7 +16,8 @@ TREE_LEASES: key lease id, u64 BE (an int64 as its bits). Value:
 
 Invariants:
 1. TREE_LEASE_KEYS has (lease, main, sub) exactly if (main, sub) is a key's latest record and has
-   that lease. The lease then exists. GC never deletes such a record, because it is the latest.
+   that lease. The lease then exists. Garbage collection never deletes such a record, because it is
+   the latest.
 2. A revoke deletes its keys in byte order, in one revision. Without keys it uses no revision.
 3. The state hash covers grants, revokes and checkpoints. Attachments follow from the records.
 4. The leader's revokes and checkpoints don't affect a grant that it had not seen yet. They name the

@@ -6,7 +6,7 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.storage.store cimport Status, StoreTxn, TreeScan
 
 cdef enum SpanState:
-    SPAN_NONE = 0  # no span is chosen
+    SPAN_NONE = 0  # no blocks are chosen
     SPAN_REWINDING = 1  # `live` still includes changes after the revision
     SPAN_READY = 2
 
@@ -30,7 +30,7 @@ ctypedef struct CountChange:
     uint64_t main
     uint32_t sub
     uint16_t key_bytes  # at most SHORT_KEY_MAX, because a longer key is stored shortened
-    int8_t live  # this and `entries` are added to the tally of the key's block
+    int8_t live  # this and `entries` are added to the counts of the key's block
     int8_t entries
 
 # --- writing -----------------------------------------------------------------------------------

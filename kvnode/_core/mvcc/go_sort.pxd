@@ -29,7 +29,7 @@ ctypedef struct Sorter:
     size_t j
     size_t pivot
     int exchanges  # while choosing the pivot
-    int repairs  # pairs of neighbours in this span that were put in order
+    int repairs  # pairs of neighbours in this subarray that were put in order
     bint splits_equals  # this split separates the elements that equal the pivot
 
 cdef Status go_sort(

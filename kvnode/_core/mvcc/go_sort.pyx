@@ -5,17 +5,17 @@ It is unstable but deterministic: every choice depends only on n and on comparis
 as etcd does, this module makes the same choices. They have not changed since Go 1.19;
 tests/data/go_sort.json holds the results of Go 1.26.
 
-For a span of n elements, in this order:
+For a subarray of n elements, in this order:
 - If n <= 12, use insertion sort, which is stable.
 - After bit_length(size of the whole array) unbalanced splits, use heap sort.
 - After an unbalanced split, swap three elements around the middle with ones drawn by xorshift64,
   seeded with n.
 - The pivot is the median of the three quartiles. From n = 50, each quartile is first replaced by
-  the median of itself and its neighbours. If this takes no exchange, the span looks ascending. If
-  it takes all 12, the span looks descending and is reversed.
-- If the span looks ascending after a balanced split that moved nothing, repair up to five adjacent
-  pairs, and stop if that sorted it.
-- If the pivot is not greater than the element left of the span, split off its equals.
+  the median of itself and its neighbours. If this takes no exchange, the subarray looks ascending.
+  If it takes all 12, the subarray looks descending and is reversed.
+- If the subarray looks ascending after a balanced split that moved nothing, repair up to five
+  adjacent pairs, and stop if that sorted it.
+- If the pivot is not greater than the element left of the subarray, split off its equals.
 - Otherwise split, recurse into the smaller part, and continue with the larger.
 
 The sort is a state machine, so that it can pause. One comparison may read two values of a megabyte.
@@ -156,12 +156,12 @@ cdef int choose(Sorter *sorter) noexcept nogil:
         sorter.span.bad_left -= 1
     sorter.pivot = choose_pivot(sorter, a, n)
     if sorter.exchanges == EXCHANGES_MAX:
-        # All samples were in descending order. Reverse the span, and follow the pivot.
+        # All samples were in descending order. Reverse the subarray, and follow the pivot.
         for k in range(n // 2):
             exchange(sorter, a + k, b - 1 - k)
         sorter.pivot = b - 1 - (sorter.pivot - a)
     if sorter.span.balanced and not sorter.span.moved and sorter.exchanges in (0, EXCHANGES_MAX):
-        # The span may be sorted already, so try a few repairs before another split.
+        # The subarray may be sorted already, so try a few repairs before another split.
         sorter.i = a + 1
         sorter.repairs = 0
         return FIND_PAIR
@@ -194,7 +194,7 @@ cdef int find_pair(Sorter *sorter) noexcept nogil:
 
 
 cdef int sink(Sorter *sorter) noexcept nogil:
-    """Moves the pair's smaller element, at j, left. Nothing left of the span is greater."""
+    """Moves the pair's smaller element, at j, left. Nothing left of the subarray is greater."""
     if sorter.j > sorter.span.a and is_less(sorter, sorter.j, sorter.j - 1):
         exchange(sorter, sorter.j, sorter.j - 1)
         sorter.j -= 1
@@ -215,8 +215,8 @@ cdef int rise(Sorter *sorter) noexcept nogil:
 
 cdef int start_split(Sorter *sorter) noexcept nogil:
     """Moves the pivot to the front. During the split, [i, j) is undecided."""
-    # No element of the span is less than the one before the span. So if the pivot is not greater
-    # than that one, it is the span's minimum, and only its equals can be split off.
+    # No element of the subarray is less than the one before the subarray. So if the pivot is not
+    # greater than that one, it is the subarray's minimum, and only its equals can be split off.
     sorter.splits_equals = sorter.span.a > 0 and not is_less(
         sorter, sorter.span.a - 1, sorter.pivot
     )

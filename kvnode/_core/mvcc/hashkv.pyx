@@ -152,7 +152,7 @@ cdef class HistoryHash:
         if self.done:
             return True
         assert txn_is_open(self.reader.txn), "refresh the reader first"
-        # `freed` is the revision that GC has reached (invariant 2).
+        # `freed` is the GC horizon (invariant 2).
         if self.reader.heads.freed > self.lowest:
             self.refuse(CODE_COMPACTED)
             return True

@@ -114,9 +114,9 @@ ctypedef struct IndexIter:
     kv_slice end  # empty: none
     IterMode mode
     void *tails  # a cursor in TREE_TAILS
-    kv_buf path  # a stack of TrieSteps: the links that lead to the current node
+    kv_buf path  # a stack of TrieSteps: the node references that lead to the current node
     uint8_t node_end[ST_KEY_MAX + 1]  # holds the bound at which `tails` stops
-    Gaps *gaps  # with gaps, `end` is where the next one starts
+    Gaps *gaps  # with tombstone gaps, `end` is where the next one starts
     kv_slice range_end  # and this is the end of the whole range
 
 cdef void iter_init(IndexIter *it, StoreTxn txn, kv_slice start, kv_slice end) noexcept nogil

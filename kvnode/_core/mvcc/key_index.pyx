@@ -1,34 +1,34 @@
 """The key index: leads from a key to its latest revision, and back through its history.
 
-Each version of a key is a *record* (records.pyx). Records are stored by revision: `main`, and `sub`
-for the position within it. So reading a key needs this index. A record's `prev` names the version
-before it, and its *depth* is its number among the key's versions, modulo 64. A delete writes a
-record too, a *tombstone*. After a compaction, garbage collection (GC) frees old records, on each
-member at its own pace.
+Records are stored by revision (records.pyx), so reading a key needs this index. It names the key's
+latest record, and each record's `prev` names the one before it.
 
 The index is stored in three trees, and nothing is cached.
 
-TREE_KEYS: key -> entry. An entry is a packed IndexEntry (key_index.pxd) of about 11 bytes, because
-every flush rewrites most pages of this tree:
+TREE_KEYS: key -> index entry. That is a packed IndexEntry (key_index.pxd) of about 11 bytes,
+because every flush rewrites most pages of this tree:
 
-    u8 depth of the latest record | 0x40 for a tombstone | 0x80 with a lease
+    u8 version depth of the latest record | 0x40 for a tombstone | 0x80 with a lease
     varints: mod_main, mod_sub. A tombstone ends here.
     varints: mod_main - create, version, size_code, and the lease if there is one
 
 `size_code` is the length of the value + 1, or 0 if that is too large. From FORMAT_INDEX_CHECKSUMS
-on, each entry and each link is written with CHECKED_TAG before it, so that the store adds a CRC.
+on, each entry and each node reference is written with CHECKED_TAG before it, so that the store adds
+a CRC.
 
-A key of up to 510 bytes is stored as it is. LMDB's limit is 511, so the *name* of a longer key is
-cut: its first 510 bytes and 0x00. The full key is read from the entry's record. If keys share a
-name, its value is a *link* to a *node* in TREE_TAILS, which tells these keys apart by their next
-bytes. A node's names are cut in the same way, and may be links too. So the index is a trie, and the
-cost of a key is linear in its length. A cut name sorts directly after the name that equals its
-bytes, so iterating yields all keys in byte order.
+A key of up to 510 bytes is its own tree key (`name`). LMDB's limit is 511, so a longer key is
+truncated to its first 510 bytes and 0x00. The full key is then read from the entry's record.
 
-TREE_TAILS: node (16 bytes) + up to 494 bytes of the key, and 0x00 if it is cut -> entry or link
+Several keys may have the same truncated key. Its value is then not an entry but a node reference
+(`TrieLink`). That leads to a trie node in TREE_TAILS, which tells these keys apart by their
+suffixes. A suffix that is too long is truncated in the same way, and may lead to a further node. So
+the cost of a key is linear in its length. A truncated key sorts directly after the key that equals
+its bytes, so iterating yields all keys in byte order.
 
-    node   main u64 BE, sub u32 BE of the put that created it; u32 BE links above it
-    link   u8 0xC0, the node's main and sub, u64 keys below it, u32 crc32c of all that
+TREE_TAILS: node (16 bytes) + up to 494 bytes of the key + 0x00 if truncated -> entry or reference
+
+    node        main u64 BE, sub u32 BE of the put that created it; u32 BE references above it
+    reference   u8 0xC0, the node's main and sub, u64 keys below it, u32 crc32c of all that
 
 TREE_HIST: hash64(key) BE + main u64 BE + sub u32 BE (20 bytes) -> empty, for records of depth 0,
 every 64th version of a key. A read of an old revision jumps there, and so need not follow `prev`
@@ -37,13 +37,14 @@ through a million later versions.
 Example: "a" = "1" put at revision 2:  61 -> 01 02 00 00 01 02
 
 Invariants:
-1. A key has an entry from its first put until its last tombstone is freed.
+1. A key has an entry from its first put until garbage collection (GC) deletes its last tombstone.
 2. An entry's (mod_main, mod_sub) is in TREE_REVS whenever a long key is looked up.
-3. prev and depth continue across a tombstone, but restart if it was already freed. They may
+3. prev and depth continue across a tombstone, but restart if GC had already deleted it. They may
    therefore differ between members, so no hash or response depends on them.
 4. index_at reads at most HIST_STRIDE + HIST_AFTER + 1 records of the key, plus those of keys
    with an equal hash64.
-5. A link exists until its last key is removed. Links differ between members, as GC progress does.
+5. A node reference exists until its last key is removed. References differ between members, as GC
+   progress does.
 """
 
 from libc.stdint cimport int64_t
@@ -119,7 +120,7 @@ cdef enum:
     ENTRY_BYTES_MAX = 49
 
     LINK_TAG = ENTRY_TOMBSTONE | ENTRY_LEASE  # no entry has both
-    LINK_KEYS_AT = 13  # offsets in a link
+    LINK_KEYS_AT = 13  # offsets in a node reference
     LINK_CRC_AT = 21
     LINK_BYTES = 25
     REVISION_BYTES = 12
@@ -139,14 +140,14 @@ ctypedef struct TrieLink:
     uint64_t keys  # in the node and in all nodes below it
     bint is_checked
 
-# A key's name in one node.
+# A key's tree key in one trie node.
 ctypedef struct EntryPosition:
     int tree
     kv_slice name
     bint is_checked  # the value that `follow_links` has found there
     uint8_t space[ST_KEY_MAX]
 
-# A link that an iterator has followed.
+# A node reference that an iterator has followed.
 ctypedef struct TrieStep:
     kv_slice name
     TrieNode node
@@ -245,13 +246,13 @@ cdef kv_slice name_in_node(
 cdef void locate(EntryPosition *position, const TrieNode *node, kv_slice key) noexcept nogil:
     position.tree = TREE_TAILS if node.level else TREE_KEYS
     position.name = name_in_node(position.space, ST_KEY_MAX, node, key)
-    # A name of ST_KEY_MAX bytes is cut, and must end with 0x00. A shorter one ends before this
-    # byte.
+    # A tree key of ST_KEY_MAX bytes is truncated, and must end with 0x00. A shorter one ends before
+    # this byte.
     position.space[SHORT_KEY_MAX] = 0
 
 
 cdef Status link_decode(kv_slice value, uint32_t level, TrieLink *link) noexcept nogil:
-    """Decodes a link that is stored at `level`."""
+    """Decodes a node reference that is stored at `level`."""
     link.is_checked = is_checked(value)
     value = without_tag(value)
     link.node.level = level + 1
@@ -265,7 +266,7 @@ cdef Status link_decode(kv_slice value, uint32_t level, TrieLink *link) noexcept
 cdef Status link_write(
     StoreTxn txn, const EntryPosition *position, const TrieLink *link
 ) noexcept nogil:
-    """Stores the link, or deletes it if it has no keys."""
+    """Stores the node reference, or deletes it if it has no keys."""
     cdef uint8_t space[1 + LINK_BYTES]
     cdef uint8_t *value = &space[1]
     if link.keys == 0:
@@ -303,10 +304,10 @@ cdef Status follow_links(
     StoreTxn txn, kv_slice key, EntryPosition *position, TrieNode *node,
     IndexEntry *occupant, int added, bint checked
 ) noexcept nogil:
-    """Finds the last node and the position of a long key, and adds `added` keys to each link.
+    """Finds the last node and the position of a long key, and adds `added` to each reference.
 
-    With `checked`, each link also gets a checksum.
-    *occupant is the entry there, and may be another key's. STATUS_NOT_FOUND: there is none.
+    With `checked`, each reference also gets a checksum. *occupant is the entry there, and may be
+    another key's. STATUS_NOT_FOUND: there is none.
     """
     cdef kv_slice value
     cdef TrieLink link
@@ -336,8 +337,8 @@ cdef Status long_get(
     cdef TrieNode node
     cdef IndexEntry occupant
     cdef Status rc = follow_links(txn, key, position, &node, &occupant, added=0, checked=checked)
-    # A name that is not cut identifies its key. A cut one may belong to another key with the same
-    # first bytes, so the whole key has to be read from its record.
+    # A complete tree key identifies its key. A truncated one may belong to another key with the
+    # same first bytes, so the whole key has to be read from its record.
     if rc == STATUS_OK and is_cut(position.name):
         if has_longer_key(txn, &occupant, key.n):
             return STATUS_NOT_FOUND
@@ -384,7 +385,8 @@ cdef Status make_position(
         locate(&moved, &last, owner)
         if not (is_cut(moved.name) and leads_to(moved.name, last.level, key)):
             break
-    # Write one link for each level down to that node. The first one replaces the other key's entry.
+    # Write one reference for each level down to that node. The first one replaces the other key's
+    # entry.
     while rc == STATUS_OK and link.node.level < last.level:
         link.node.level += 1
         rc = link_write(txn, position, &link)
@@ -395,7 +397,7 @@ cdef Status make_position(
 
 
 cdef bint leads_to(kv_slice name, uint32_t level, kv_slice key) noexcept nogil:
-    """Returns whether this cut name is the key's name in a node at `level` that has the key."""
+    """Returns whether the truncated `name` stands for the key in a node at `level` that has it."""
     cdef size_t at = NODE_BYTES if level else 0
     return (
         key.n > bytes_above(level + 1)
@@ -417,7 +419,7 @@ cdef Status index_get(StoreTxn txn, kv_slice key, IndexEntry *entry) noexcept no
 cdef Status index_write(
     StoreTxn txn, kv_slice key, const IndexEntry *entry, uint8_t format
 ) noexcept nogil:
-    """Writes the key's entry. If the data format allows, it and its links get checksums."""
+    """Writes the key's entry. If the data format allows, it and its references get checksums."""
     cdef bint checked = format >= format_index_checksums
     cdef EntryPosition position
     cdef IndexEntry old
@@ -516,7 +518,7 @@ cdef bint next_version(
     return make_successor(old, tombstone, new)
 
 
-# --- writing and freeing versions ---------------------------------------------------------------
+# --- writing and removing versions --------------------------------------------------------------
 
 cdef bint write_version(
     StoreTxn txn,
@@ -659,7 +661,7 @@ cdef Status index_at(
 ) noexcept nogil:
     """Sets (*main, *sub) to the key's version at revision `at`, starting from the key's entry.
 
-    Returns STATUS_NOT_FOUND if the key did not exist then. GC may have freed the records up to
+    Returns STATUS_NOT_FOUND if the key did not exist then. GC may have deleted the records up to
     `floor`, which is at most `at`. A missing record above it is corruption. *steps grows by the
     records that were read.
     """
@@ -689,7 +691,7 @@ cdef Status index_at(
     rc = read_head(txn, main[0], sub[0], &record)
     if rc == STATUS_OK and record.flags & REC_TOMBSTONE:
         return STATUS_NOT_FOUND
-    # Only a tombstone at or below the floor may have been freed.
+    # Only a tombstone at or below the floor may have been deleted by GC.
     return required(rc) if main[0] > floor else rc
 
 
@@ -747,13 +749,13 @@ cdef Status seek_in_node(IndexIter *it, kv_slice name, kv_slice *value) noexcept
     cdef kv_slice end_key = it.end if step.has_end else kv_slice(NULL, 0)
     cdef kv_slice end = name_in_node(it.node_end, sizeof(it.node_end), &step.node, end_key)
     if not step.has_end:
-        # The node's prefix followed by 0xFF bytes is above all names in the node.
+        # The node's prefix followed by 0xFF bytes is above all tree keys in the node.
         end.n = sizeof(it.node_end)
     return it.txn.ops.cursor_seek(it.tails, name, end, &it.key, value)
 
 
 cdef Status enter_node(IndexIter *it, kv_slice *value) noexcept nogil:
-    """Follows the link at the current name, and moves to the node's first name in the range."""
+    """Follows the current node reference, and moves to the node's first tree key in the range."""
     cdef const TrieStep *above = last_step(it)
     cdef uint32_t level = above.node.level if above else 0
     cdef EntryPosition first
@@ -762,7 +764,7 @@ cdef Status enter_node(IndexIter *it, kv_slice *value) noexcept nogil:
     cdef Status rc = link_decode(value[0], level, &link)
     step.name = it.key
     step.node = link.node
-    # A bound of the range applies in the new node only if all links so far lead to that bound.
+    # A bound of the range applies in the new node only if all references so far lead to that bound.
     step.has_start = (above == NULL or above.has_start) and leads_to(it.key, level, it.start)
     step.has_end = (above == NULL or above.has_end) and leads_to(it.key, level, it.end)
     kv_put_bytes(&it.path, &step, sizeof(TrieStep))
@@ -775,11 +777,11 @@ cdef Status enter_node(IndexIter *it, kv_slice *value) noexcept nogil:
 
 
 cdef Status leave_node(IndexIter *it, kv_slice *value) noexcept nogil:
-    """Moves to the name after the link to the current node."""
+    """Moves to the tree key after the reference to the current node."""
     cdef kv_slice name = last_step(it).name
     it.path.n -= sizeof(TrieStep)
-    # All nodes share the cursor `tails`, so it must first return to the link. The cursor in
-    # TREE_KEYS is still at its link.
+    # All nodes share the cursor `tails`, so it must first return to the reference. The cursor in
+    # TREE_KEYS is still at its reference.
     cdef Status rc = required(seek_in_node(it, name, value)) if it.path.n else STATUS_OK
     return rc or next_name(it, value)
 
@@ -792,19 +794,19 @@ cdef Status next_entry(IndexIter *it) noexcept nogil:
     if it.mode == ITER_DONE:
         return STATUS_NOT_FOUND
     cdef Status rc = next_name(it, &value) if it.mode == ITER_RANGE else first_name(it, &value)
-    # Walk the trie depth first, until a name has an entry. Inside a node, STATUS_NOT_FOUND is only
-    # the end of that node.
+    # Walk the trie depth first, until a tree key has an entry. Inside a node, STATUS_NOT_FOUND is
+    # only the end of that node.
     while rc == STATUS_OK or (rc == STATUS_NOT_FOUND and it.path.n):
         if rc == STATUS_NOT_FOUND:
             rc = leave_node(it, &value)
         elif is_link(it.key, value):
             rc = enter_node(it, &value)
         elif it.path.n == 0 and not is_cut(it.key):
-            # This is the common case: a short key, whose name is the key itself.
+            # This is the common case: a short key, which is its own tree key.
             rc = entry_decode(value, &it.entry)
             break
         else:
-            # The key of a cut name may be outside the range, at either end.
+            # The full form of a truncated key may be outside the range, at either end.
             rc = entry_decode(value, &it.entry) or read_long_key(it.txn, &it.entry, &it.key)
             if rc == STATUS_OK and kv_slice_cmp(it.key, it.start) >= 0:
                 rc = STATUS_OK if is_below(it.key, it.end) else STATUS_NOT_FOUND
@@ -838,7 +840,7 @@ cdef void iter_use_gaps(IndexIter *it, Gaps *gaps) noexcept nogil:
 cdef Status next_outside_gaps(IndexIter *it) noexcept nogil:
     """Like next_entry, but skips compacted tombstones.
 
-    A long run of them is remembered as a *gap* (tombstone_gaps.pyx), which later scans jump over.
+    A long run of them is remembered as a tombstone gap, which later scans jump over.
     """
     cdef kv_slice previous = it.key
     cdef bint has_previous = it.mode == ITER_RANGE  # otherwise it is the range's start

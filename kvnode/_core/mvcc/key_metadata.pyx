@@ -1,8 +1,8 @@
 """Stores the metadata of keys: a few opaque bytes beside a value, such as its type.
 
-Metadata belongs to a *record*, which is one version of a key (records.pyx). So a read at an old
-revision gets the metadata of that time. A put that sets none copies that of the key's previous
-record. A delete's record has none, so a key that is created again starts without.
+Metadata belongs to a record, not to the key as a whole. So a read at an old revision gets the
+metadata of that time. A put that sets none copies that of the key's previous record. A delete's
+record has none, so a key that is created again starts without.
 
 TREE_METADATA, whose checksums are the store's:
 

@@ -21,7 +21,7 @@ ctypedef struct StoredCompaction:
     int64_t revision
     uint64_t cursor_main
     uint64_t cursor_sub
-    # The cursor is in the last revision of its pass, whose tombstones are examined but kept.
+    # The GC position is in the last revision of its pass, whose tombstones are examined but kept.
     bint at_limit
     uint64_t freed
 

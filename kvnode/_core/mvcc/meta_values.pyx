@@ -1,4 +1,4 @@
-"""Reads and writes the named values in TREE_META, which tell what state a snapshot has.
+"""Reads and writes the named values in TREE_META, which tell what state a read snapshot has.
 
 Numbers are little-endian u64:
 
@@ -21,9 +21,9 @@ Numbers are little-endian u64:
                all, and missing before data format 4 (state/index_checksums)
 
 A compaction only sets the compact revision. Garbage collection (GC) then deletes the discarded
-records in the background, in *passes* over the revisions. Its *cursor* is the position of the
-current pass, and AT_LIMIT says that this is in the last revision of the pass. Reads below *freed*
-may miss records.
+records in the background, in passes over the revisions (state/garbage_collection). The two cursor
+fields hold the GC position: how far the current pass has got. AT_LIMIT says that this is in the
+last revision of the pass. The last number is the GC horizon.
 
 The functions for Python raise CorruptionError for a corrupt value, and StoreError.
 """
@@ -130,7 +130,7 @@ cdef Status read_compaction(
 
 
 cdef inline bint has_pass_ended(const StoredCompaction *compaction) noexcept nogil:
-    """Whether the cursor is the end mark of its pass (state/garbage_collection)."""
+    """Whether GC is at the end position of its pass (state/garbage_collection)."""
     return compaction.at_limit and compaction.cursor_sub == 0
 
 
@@ -146,8 +146,8 @@ cdef Status read_heads(StoreTxn txn, StoreHeads *heads) noexcept nogil:
         or read_compaction(txn, &compaction, if_never=0)
         or optional(read_numbers(txn, "applied", applied, n_min=2, n_max=2))
     )
-    # GC has finished the revisions before its cursor. The cursor's own revision counts only if the
-    # pass has ended there. A cursor of 0 means that GC has not started.
+    # GC has finished the revisions before its position. The position's own revision counts only if
+    # the pass has ended there. A position of 0 means that GC has not started.
     cdef uint64_t freed_wholly = compaction.cursor_main
     if freed_wholly and not has_pass_ended(&compaction):
         freed_wholly -= 1
@@ -229,7 +229,7 @@ def stored_auth_epoch(ReadTxn txn not None):
 
 
 def last_compaction(ReadTxn txn not None):
-    """Returns the compact revision or 0, and whether all that it discards has been freed."""
+    """Returns the compact revision or 0, and whether GC has deleted all that it discards."""
     cdef StoredCompaction compaction
     txn.require_open()
     check_read(txn, read_compaction(txn.txn, &compaction, if_never=0))

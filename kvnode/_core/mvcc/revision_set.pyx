@@ -1,7 +1,7 @@
 """A set of revisions. A response keeps in it those whose stamps it already carries.
 
-A *stamp* is a revision's time, author and message. If one import wrote 10,000 keys, a response
-sends that only with the first of them.
+If one import wrote 10,000 keys at one revision, a response sends the revision's stamp only with the
+first of them.
 
 The set must be small, because a long read holds it until its client has read everything. So it is a
 hash table of bitmaps, each for 64 revisions.

@@ -5,7 +5,7 @@ times never decrease, but a clock can be set back, and a new leader has another 
 
 The leader writes its clock into each entry, and the writer asks `intervals_next` for the revision's
 time. If the clock has stepped back by at most a minute, the time stands still until the clock has
-caught up. After a larger step the time follows the clock, and a new *clock interval* starts.
+caught up. After a larger step the time follows the clock, and a new clock interval starts.
 
 An interval covers the times from its first revision to its last, and the newest interval has no
 end. A time that two intervals cover is ambiguous. Within an interval, a binary search of the

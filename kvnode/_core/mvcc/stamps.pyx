@@ -1,9 +1,8 @@
-"""Stores the texts of stamps in TREE_STAMPS: the names of authors, and messages.
+"""Stores the texts of stamps in TREE_STAMPS: the names of authors, and commit messages.
 
-A *stamp* says when a revision was written, by whom, and with which message. Repeating these texts
-in each version of a key, its *record*, would waste space. So a record holds only its time, its
-author's number, and whether it has a message (records.pyx). An author's *kind* says what names it:
-a user, a certificate or an address. The expiry of a lease is a kind too.
+Repeating these texts in each record would waste space. So a record holds only its time, its
+author's number, and whether it has a message (records.pyx). An author's kind says what names it: a
+user, a certificate or an address. The expiry of a lease is a kind too.
 
 An author's number is kind << 24 | ordinal, and ordinals count from 1 for each kind. Ordinal 0 has
 no stored name. It stands for an unknown author, an expiry, or "other": every new address or

@@ -6,8 +6,9 @@ then in a memtable until that is flushed. Members differ in their progress. But 
 whether a request exceeds its budget of work, so the budget can't count such keys. A Txn could then
 scan a million of them a hundred times at no charge.
 
-So the first scan that passes a run of them notes it here as a *gap*, and later scans jump over it
-(key_index.pyx). For example, with the live keys "a" and "z" around a million compacted tombstones:
+So the first scan that passes a run of them notes it here as a tombstone gap, and later scans jump
+over it (key_index.pyx). For example, with the live keys "a" and "z" around a million compacted
+tombstones:
 
     after a scan        ["a\\0", "z")
     after a put of "m"  ["a\\0", "m")  ["m\\0", "z")

@@ -2,8 +2,8 @@
 
 Timing each request would take a reading of the clock and several atomic additions in shared memory
 (meters.pyx). So `meter_request` and `meter_range` only count. At the end of a batch,
-`meter_applied` or `meter_ranges` records all of them with their mean duration. A *series* is one
-combination of a metric's labels, and is looked up once, at import.
+`meter_applied` or `meter_ranges` records all of them with their mean duration. Each series is
+looked up once, at import.
 
 Only one thread of a process may call it.
 """

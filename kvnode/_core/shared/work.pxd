@@ -1,4 +1,4 @@
-"""Declarations of work.pyx. A unit is one move of a cursor, which takes about 100 ns."""
+"""Declarations of work.pyx."""
 
 from libc.stdint cimport UINT64_MAX, uint64_t
 

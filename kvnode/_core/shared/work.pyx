@@ -1,14 +1,12 @@
 """Counts the work of each thread, in the places where it is done.
 
-One thread serves many clients, so a long job must pause for the others. It runs in *steps*, and
-each client gets a share of a *turn* of the event loop. Both are measured in *units* of work. A unit
-is one move of a cursor, which takes about 100 ns.
+The count bounds each step of a long job, and each client's share of a turn of the event loop.
 
-The stores count each lookup, each move of a cursor and the bytes that they return. The accounts
-count the bytes of responses. So a handler counts nothing itself.
+The stores count each lookup, each move of a cursor and the bytes that they return. A gateway's
+accounts count the bytes of responses. So a handler counts nothing itself.
 
 The count can't know that a page is on a slow disk, where a lookup takes 3,000 times as long. So
-turns and steps end by the *work clock*, which advances with the count and with real time:
+turns and steps end by the work clock, which advances with the count and with real time:
 
     until = work_clock() + QUEUE_WORK
     while queue and not work_clock_reached(until):
@@ -19,7 +17,7 @@ each lookup waits 1 ms for the disk, time ends it after 5 to 10 lookups, and not
 
 Invariants:
   1. The count and the clock decide only when work is done, never its result. They differ between
-     members. The verdicts on requests in the Raft log come from txn/work_budget.
+     members. Only txn/work_budget decides whether a request in the Raft log costs too much.
   2. Until `use_real_time`, the clock equals the count. So the simulator is deterministic.
   3. Work without a deadline never reads the clock. That includes the execution of a log entry.
   4. `work_clock_reached` reads the time only after some work. So the loop above serves at least

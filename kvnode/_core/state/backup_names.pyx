@@ -1,4 +1,4 @@
-"""Remembers the names of a store's last backups, by which it is told from a copy of its disks.
+"""Remembers the names of a store's last backups, which tell the store from a copy of its disks.
 
 A copy has the store's ID. But it lacks the name of every backup that the original has taken since,
 and the original lacks the copy's (backup/registration). More than one name is kept, because a store

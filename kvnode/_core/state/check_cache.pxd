@@ -5,14 +5,14 @@ Following each pointer would cost a random read, which takes hours in a store la
 So the pass reads the records in order first, and caches a fingerprint of each. A pointer that
 matches a fingerprint needs no read.
 
-This is a hash table with linear probing. It maps a *name*, a key of one of the trees, to a small
-number. A slot has 25 bits of the name's hash and 7 bits for the number, and is 0 if it is free.
+This is a hash table with linear probing. It maps a tree key (`name`) to a small number. A slot has
+25 bits of the key's hash and 7 bits for the number, and is 0 if it is free.
 
 Invariants:
  1. The cache only saves reads. Every finding comes from the store, so neither a collision nor a
     full cache causes one.
  2. A search compares at most PROBES_MAX fingerprints, whatever keys a client has chosen. So even in
-    a full cache, only one search in 260,000 for an absent name finds a wrong one.
+    a full cache, only one search in 260,000 for an absent key finds a wrong one.
 """
 
 from libc.stdint cimport uint32_t, uint64_t
@@ -48,7 +48,7 @@ cdef inline void cache_free(CheckCache *cache) noexcept nogil:
 cdef inline uint32_t *cache_slot(
     const CheckCache *cache, int tree, kv_slice name, uint32_t *fingerprint
 ) noexcept nogil:
-    """Returns the slot that has the name, or else a free slot for it, or else NULL."""
+    """Returns the slot that has the tree key, or else a free slot for it, or else NULL."""
     cdef int _
     if cache.slots == NULL:
         return NULL
@@ -71,7 +71,7 @@ cdef inline void cache_put(CheckCache *cache, int tree, kv_slice name, int value
 
 
 cdef inline int cache_get(const CheckCache *cache, int tree, kv_slice name) noexcept nogil:
-    """Returns the name's value, or NOT_CACHED."""
+    """Returns the tree key's value, or NOT_CACHED."""
     cdef uint32_t fingerprint
     cdef uint32_t *slot = cache_slot(cache, tree, name, &fingerprint)
     if slot == NULL or slot[0] == 0:

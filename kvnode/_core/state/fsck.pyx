@@ -1,16 +1,15 @@
 """Checks the consistency of a store's trees, for the scrubber and `kvnode verify`.
 
-Each call, a *step*, checks part of one tree in its own snapshot, and returns findings, counts and
-the key to continue at. A full pass therefore consists of short read transactions and does not hold
-up the writer.
+Each step checks part of one tree in its own read snapshot, and returns findings, counts and the key
+to continue at. A full pass therefore consists of short read transactions and does not hold up the
+writer.
 
-A *record* is one version of a key, and a large one is stored in several *chunks*. Its *depth*
-counts the key's versions modulo 64. A *block* stores how many keys a part of TREE_KEYS has, and a
-*change* is a creation or deletion in the list that updates those counts (mvcc/counts).
+mvcc/__init__.py defines record, chunk, version depth and index block. mvcc/counts describes the
+list of changes that updates the blocks' counts.
 
 The checks:
  1. Every record in TREE_REVS has a well-formed key, correct CRCs and exactly the right chunks. Its
-    message decodes and has the record's revision. A tombstone holds nothing but its key.
+    KeyValue decodes and has the record's revision. A tombstone holds nothing but its key.
  2. The key's entry in TREE_KEYS points to a later record, or to this one with matching fields.
  3. A predecessor above the compact revision exists, has the same key, and is one version earlier.
     The version that is visible at the compact revision has kept its position within its revision.
@@ -22,8 +21,9 @@ The checks:
     lease, and has a count.
  7. The blocks in TREE_BLOCKS cover all keys, and their counts agree with TREE_KEYS. Every change
     above the compact revision matches its record.
- 8. Every record's author and message are in TREE_STAMPS. Every entry there has a correct CRC, and
-    every message has a record. A record has an entry in TREE_METADATA exactly if its flag says so.
+ 8. Every record's author and commit message are in TREE_STAMPS. Every entry there has a correct
+    CRC, and every message has a record. A record has an entry in TREE_METADATA exactly if its flag
+    says so.
  9. In every tree, the keys rise, a search finds each of them, and the store accepts each entry's
     checksum (storage/lmdb_store). A tree that fits into one step has as many entries as it counts.
 
@@ -241,8 +241,8 @@ cdef int check_prev_position(
 ) except -1 nogil:
     """Checks a predecessor at or below the compact revision.
 
-    It may be a tombstone that was freed, since an import accepts any versions. But then the key's
-    earlier records were freed too. If one remains in that revision, its `sub` is corrupt.
+    It may be a tombstone that GC deleted, since an import accepts any versions. But then the key's
+    earlier records were deleted too. If one remains in that revision, its `sub` is corrupt.
     """
     cdef Record candidate
     cdef kv_slice candidate_key

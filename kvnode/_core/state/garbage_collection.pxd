@@ -9,15 +9,15 @@ cdef enum:
     RECORD_BYTES = 64  # a record's size in the GC backlog, besides its key and value
 
 cdef enum WindowPhase:
-    WINDOW_COLLECTING = 0  # steps scan for due records, and add them
+    WINDOW_COLLECTING = 0  # steps scan for obsolete records, and add them
     WINDOW_DELETING = 1  # steps delete them, until the window is empty
 
-# The records that were found due after the cursor, and are not deleted yet. It starts as zeros, and
-# its owner frees `due`.
+# The records that were found obsolete after the GC position, and are not deleted yet. It starts as
+# zeros, and its owner frees `due`.
 ctypedef struct DueWindow:
     kv_buf due  # a heap of DueRecord, with the oldest on top
     size_t bytes_max  # collecting ends when `due` has this size; 0 in the first window
-    uint64_t end_main  # where the scan continues; it becomes the cursor once `due` is empty
+    uint64_t end_main  # where the scan continues; it becomes the GC position once `due` is empty
     uint32_t end_sub
     WindowPhase phase
 

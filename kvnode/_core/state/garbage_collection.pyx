@@ -1,29 +1,30 @@
 # distutils: language = c++
 """Garbage collection (GC): deletes the records that a compaction made invisible, in short steps.
 
-Each step runs in its own write transaction, between batches. A pass scans TREE_REVS from the
-cursor up to `limit`. That is the compact revision, or less while an older one is read. A record is
-*due* if no read at `limit` or later can see it:
+Each step runs in its own write transaction, between batches. A pass scans TREE_REVS from the stored
+GC position up to `limit`. That is the compact revision, or less while an older one is read. A
+record is obsolete (`due`) if no read at `limit` or later can see it:
 
-    a record at r <= limit     its predecessor is due
-    a tombstone at r < limit   is due too, with the key's entry if there is no newer version
+    a record at r <= limit     its predecessor is obsolete
+    a tombstone at r < limit   is obsolete too, with the key's entry if there is no newer version
 
 For example, a key is put at revisions 2 and 5, and deleted at 8. With a limit of 6, only the record
-of 2 is due. With 9, all three are. A tombstone exactly at `limit` is kept, because a watch from
-that revision must see it. The next pass therefore scans that revision again.
+of 2 is obsolete. With 9, all three are. A tombstone exactly at `limit` is kept, because a watch
+from that revision must see it. The next pass therefore scans that revision again.
 
 After random writes, the predecessors are spread over the whole tree. If they were deleted as they
 are found, every flush would rewrite most of its pages, which takes 3 s with a million keys. So
-steps first collect a bounded set of due records, the *GC window*, and then delete them oldest
-first. The window is only in memory, and the cursor passes it once it is empty. A new machine starts
-with small windows, so a restart repeats little.
+steps first collect a bounded set of obsolete records, the *GC window*, and then delete them oldest
+first. The window is only in memory, so the GC position moves past it only once it is empty. A new
+`Machine` starts with small windows, so a restart repeats little.
 
-The cursor is stored, and has no flag for a finished pass. The position (limit, 0) serves as the
-*end mark* instead, so a pass never pauses there. The next pass starts from that same position.
+The stored position has no flag for a finished pass. Instead, (limit, 0) is the end position, which
+means that the pass has finished. So a pass never pauses there. The next pass starts from that same
+position.
 
-GC must keep up with writes, or the database grows without end. So writes add to the *GC backlog*,
-in bytes (state/backlog.py), and backpressure delays them if it gets too large. Each step reports
-how much of the backlog it has cleared.
+GC must keep up with writes, or the database grows without end. So writes add to GC's backlog, in
+bytes (state/backlog.py), and backpressure delays them if it gets too large. Each step reports how
+much of the backlog it has cleared.
 
 A step therefore counts in three units. `records_done` and `records_max` bound its size in records.
 `deadline` bounds its time on the work clock (shared/work). `cleared_bytes` is what it reports.
@@ -74,7 +75,7 @@ cdef enum:
     WINDOW_BYTES_MIN = 16 << 10
     WINDOW_BYTES_MAX = 8 << 20
     WINDOW_GROWTH = 4  # each window may be this many times as large as the last
-    SCAN_PART = 4  # finding a due record is about a quarter of the work
+    SCAN_PART = 4  # finding an obsolete record is about a quarter of the work
 
 ctypedef struct DueRecord:
     uint64_t main
@@ -83,7 +84,7 @@ ctypedef struct DueRecord:
 
 
 cdef inline bint is_end_mark(uint64_t main, uint32_t sub, uint64_t limit) noexcept nogil:
-    """Whether a cursor at (main, sub) means that the pass up to `limit` is done."""
+    """Whether the GC position (main, sub) means that the pass up to `limit` is done."""
     return main == limit and sub == 0
 
 
@@ -131,13 +132,13 @@ cdef inline bint step_has_ended(
 cdef int examine(
     GcProgress *progress, const Record *record, uint64_t *cleared_bytes
 ) except -1 nogil:
-    """Adds what this record makes due to the window."""
+    """Adds what this record makes obsolete to the window."""
     cdef bint is_tombstone = record.flags & REC_TOMBSTONE != 0
     cdef bint is_due = is_tombstone and record.main < progress.pass_limit
     cdef uint32_t record_bytes = RECORD_BYTES + (0 if is_tombstone else record.kv_bytes)
     # If only the scan or only the deletions reduced the backlog, writes would wait for many steps
     # of the other kind in a row. So a record of 400 bytes counts as 100 now, and 300 when its
-    # predecessor is deleted. A tombstone that is due itself divides that part between the two
+    # predecessor is deleted. A tombstone that is obsolete itself divides that part between the two
     # deletions.
     cdef uint32_t deletion_bytes = record_bytes - record_bytes // SCAN_PART
     if is_due:
@@ -150,7 +151,7 @@ cdef int examine(
     if is_due:
         cleared_bytes[0] -= deletion_bytes
         push_due(&progress.window.due, DueRecord(record.main, record.sub, deletion_bytes))
-    # A freed tombstone may be the prev of a newer record, so reads must not reach it.
+    # A deleted tombstone may be the prev of a newer record, so reads must not reach it.
     cdef uint64_t lowest_readable = record.main + 1 if is_due else record.main
     progress.freed = max(progress.freed, lowest_readable)
 
@@ -162,7 +163,7 @@ cdef bint collect(
     uint64_t deadline,
     uint64_t *cleared_bytes,
 ) except -1 nogil:
-    """Scans on from the window's end, and adds what is due. Returns whether the pass goes on."""
+    """Scans on from the window's end, adding obsolete records. Returns whether the pass goes on."""
     cdef DueWindow *window = &progress.window
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice key = record_key(space, window.end_main, window.end_sub, chunk=0)
@@ -202,7 +203,7 @@ cdef int64_t delete_oldest(
     uint64_t deadline,
     uint64_t *cleared_bytes,
 ) except -1 nogil:
-    """Deletes about `records_max` due records. Returns how many of them still existed."""
+    """Deletes about `records_max` obsolete records. Returns how many of them still existed."""
     cdef kv_buf *copy = &writer.keys
     cdef uint64_t records_done = 0
     cdef int64_t deleted = 0
@@ -214,8 +215,8 @@ cdef int64_t delete_oldest(
         pop_oldest(&window.due, &due)
         cleared_bytes[0] += due.backlog_bytes
         records_done += 1
-        # The record may be gone already: a tombstone is due both by itself and as a predecessor,
-        # and a restart repeats steps (invariant 4).
+        # The record may be gone already: a tombstone is obsolete both by itself and as a
+        # predecessor, and a restart repeats steps (invariant 4).
         rc = read_head(writer.txn, due.main, due.sub, &record)
         if exists(rc or key_of_kv(record.kv, &key)):
             # The key points into the store, which free_version is about to change.
@@ -275,7 +276,7 @@ cdef int64_t gc_step(
         # Enough for all that one step can collect: two for each record, and one more record.
         deleted = delete_oldest(writer, window, 2 * (records_max + 1), deadline, cleared_bytes)
     if not window.due.n:
-        # The window is not stored, so the cursor may pass its records only now that all are
+        # The window is not stored, so the GC position may pass its records only now that all are
         # deleted. After a restart, the scan would otherwise never find them again.
         progress.cursor_main = window.end_main
         progress.cursor_sub = window.end_sub
@@ -286,7 +287,7 @@ cdef int64_t gc_step(
     # (mvcc/counts). Those that no read can need any more are garbage too.
     counter_trim(&writer.counter, writer.txn, progress.freed)
     if not gc_pending(progress, limit):
-        # Gaps are the runs of compacted tombstones that scans skip (mvcc/tombstone_gaps). GC has
-        # now deleted the tombstones below the limit, so the gaps can be forgotten.
+        # Scans skip the tombstone gaps (mvcc/tombstone_gaps). GC has now deleted the tombstones
+        # below the limit, so the gaps can be forgotten.
         gaps_clear(&writer.gaps)
     return deleted

@@ -6,7 +6,7 @@ which the next step starts (mvcc/meta_values). Once that is empty, the store ref
 without a checksum.
 
 Invariants:
-1. Every entry before "unchecked" has a checksum, and so do the links that lead to it.
+1. Every entry before "unchecked" has a checksum, and so do the node references that lead to it.
 2. A step changes only how entries are stored. No response, hash or work budget depends on it.
 3. A step stores its entries and its position in one transaction, so a crash only repeats work.
 """

@@ -10,11 +10,10 @@ members raises the revision and compacts up to it. Any other entry only advances
 
 mvcc/meta_values lists the values that the state machine keeps in TREE_META.
 
-A batch consists of *groups*: requests that their sender has numbered together, and may send again.
-The sender's *session* stores the *outcomes* of its recent groups, which are short forms of their
-responses. So each group is first looked up there. If it was executed before, the stored outcome
-answers it. Otherwise its requests run in order and the outcome is stored. A refused group changes
-nothing. If any part of a batch is malformed, the whole batch is refused.
+A batch consists of request groups. A group may be a resent copy, so it is first looked up in its
+sender's session. If it was executed before, the stored outcome answers it. Otherwise its requests
+run in order and the outcome is stored. A refused group changes nothing. If any part of a batch is
+malformed, the whole batch is refused.
 
 Invariants:
 1. Entries arrive without gaps, and terms never decrease. This is asserted.
@@ -360,7 +359,7 @@ cdef int apply_group(MachineState *machine, const RequestGroup *group) except -1
     cdef kv_buf *out = NULL
     cdef Code code = CODE_OK
     if machine.responding and group.member == machine.executor.head.member_id:
-        # An outbox collects the results for one incarnation: one run of a gateway's process.
+        # Each process incarnation of a gateway has its own result buffer.
         out = open_outbox(&machine.outboxes, group.incarnation)
     if group.session:
         code = execute_once(machine, group, out)
@@ -499,8 +498,8 @@ cdef int load_state(MachineState *machine) except -1:
     writer_set_compacted(writer, compaction.revision)
     machine.gc_progress.cursor_main = compaction.cursor_main
     machine.gc_progress.cursor_sub = <uint32_t>compaction.cursor_sub
-    # The pass's limit is not stored. It matters only if the cursor has reached it, because the next
-    # pass must then scan that revision again (garbage_collection.pyx).
+    # The pass's limit is not stored. It matters only if GC has reached it, because the next pass
+    # must then scan that revision again (garbage_collection.pyx).
     if compaction.at_limit:
         machine.gc_progress.pass_limit = compaction.cursor_main
     machine.gc_progress.freed = compaction.freed

@@ -1,8 +1,8 @@
 """Collects the results of one call of `Machine.apply`, in a buffer for each gateway.
 
 A short Txn can read hundreds of megabytes. If its response got the applier killed, that would
-happen again at each start, when the Raft log is replayed. So these buffers, the *outboxes*, have a
-limit. An *incarnation* identifies one run of a gateway's process.
+happen again at each start, when the Raft log is replayed. So these result buffers (`Outbox`) have a
+limit. Each belongs to one process incarnation (kvnode/net), so a restarted gateway gets a new one.
 
 The buffers are reused by the next call. Inline functions only.
 """
@@ -16,9 +16,9 @@ from kvnode._core.mvcc.records cimport check_memory
 
 cdef enum:
     OUTBOXES_MIN = 8
-    OUTBOXES_KEEP = 64  # the buffers of further outboxes are released after use
+    OUTBOXES_KEEP = 64  # further result buffers are released after use
     RESULT_BYTES_KEEP = 4 << 20  # so are larger buffers
-    # Even with memory to spare, an outbox of this size takes no more large responses.
+    # Even with memory to spare, a result buffer of this size takes no more large responses.
     RESULTS_BYTES_MAX = 256 << 20
     LARGE_RESPONSE_BYTES = 1 << 20
 
@@ -32,7 +32,7 @@ ctypedef struct Outboxes:
     Outbox *items
     size_t count
     size_t capacity
-    size_t bytes_max  # of all outboxes together; 0: no limit
+    size_t bytes_max  # of all result buffers together; 0: no limit
 
 
 cdef inline int outboxes_grow(Outboxes *outboxes) except -1 nogil:
@@ -59,9 +59,9 @@ cdef inline kv_buf *open_outbox(Outboxes *outboxes, uint64_t incarnation) except
 
 
 cdef inline size_t outbox_limit(const Outboxes *outboxes, const kv_buf *out) noexcept nogil:
-    """Returns the size to which the next response may take the outbox `out`.
+    """Returns the size to which the next response may take the result buffer `out`.
 
-    An outbox that has reached RESULTS_BYTES_MAX still takes responses of up to 1 MiB, so that one
+    A buffer that has reached RESULTS_BYTES_MAX still takes responses of up to 1 MiB, so that one
     huge read does not cost the later requests their responses. `bytes_max` has no such exception,
     because it stands for the memory that is really there.
     """

@@ -1,10 +1,10 @@
 """Builds responses from outcomes. requests.pyx writes the outcomes and documents their layout.
 
-An *outcome* is the short form of a response that a session stores. It answers a retry: a (session,
-sequence) that arrives again. A refused request gets the same code again. A complete outcome gives
-the same response, with the stored revision and the current term. A partial one (prev_kv, ranges,
-lists) gives CODE_APPLIED and only a header, with the revision at which the request was applied, and
-for a transaction `succeeded`. The store is never read, so no result is computed twice.
+A stored outcome answers a retry: a request group whose session and sequence arrive again. A refused
+request gets the same code again. A complete outcome gives the same response, with the stored
+revision and the current term. A partial one (prev_kv, ranges, lists) gives CODE_APPLIED and only a
+header, with the revision at which the request was applied, and for a transaction `succeeded`. The
+store is never read, so no result is computed twice.
 
 Invariant: outcome_requests accepts exactly the outcomes that put_results can read within bounds.
 """

@@ -14,7 +14,7 @@ from kvnode._core.txn.work_budget cimport Budget
 from kvnode._core.txn.writer cimport KeyWriter
 
 cdef enum:
-    OUTCOME_BYTES_MAX = 4096  # an outcome with a longer tail is stored as partial
+    OUTCOME_BYTES_MAX = 4096  # an outcome with a longer body is stored as partial
     ALARMS_MAX = 256
 
     ALARM_NONE = 0

@@ -1,8 +1,8 @@
 """Checks and applies one request from the Raft log, and encodes its response and outcome.
 
 The input is the client's original bytes. Only the member that received the request encodes the
-response. Every member stores the same *outcome*: a short form of the response, with which any of
-them can answer a resent request without executing it again.
+response. Every member stores the same outcome, with which any of them can answer a resent request
+without executing it again.
 
 Checks run in etcd's order: permissions (_core/auth/grants), the message itself, the CORRUPT alarm,
 the NOSPACE alarm (for puts, transactions with puts, and lease grants), then leases, previous keys
@@ -20,7 +20,7 @@ Outcome of one request, all varints:
                     DELETE_RANGE: deleted; TXN: succeeded, n, ... again
     PUBLISH, batch  first revision (0 if nothing changed), applied, n, then n times index, code
 
-The part after the revision is the *tail*. Each request appends it to `executor.outcome_body` as it
+Each request appends its outcome body, the part after the revision, to `executor.outcome_body` as it
 runs. `partial` means that the response cannot be rebuilt from the outcome. This applies to ranges,
 prev_kv, lists of alarms, and anything above OUTCOME_BYTES_MAX. A partial TXN keeps `succeeded`.
 Example: a put at revision 5 without prev_kv: 00 02 05.
@@ -710,7 +710,7 @@ cdef Code dispatch_other(
         code = do_record_backup(executor, body)
     elif changes_auth(kind) or kind == KIND_TOKENS:
         code = do_auth(executor, kind, body)
-    # A tail that ran out of memory is incomplete. exec_request raises for it.
+    # An outcome body that ran out of memory is incomplete. exec_request raises for it.
     if code == CODE_OK and out != NULL and not executor.outcome_body.err:
         kv_rd_init(&outcome_body, executor.outcome_body.p, executor.outcome_body.n)
         put_response(&outcome_body, kind, update_header(executor), out)

@@ -1,11 +1,10 @@
 """Sessions remember recent outcomes, so that a request that is sent again runs only once.
 
-A sender that gets no response can't know whether its write was executed. So it numbers each *group*
-of requests with a *sequence*, and resends it with the same one. The session stores each group's
-*outcome*, a short form of its responses, which then answers the copy. The sender also reports its
-`lowest` sequence that is still unanswered. Outcomes below that are dropped, and the rest are the
-session's *deduplication window*. A native client has a session of its own, and a gateway has one
-for its other clients.
+A sender that gets no response can't know whether its write was executed. So it numbers each request
+group with a sequence, and resends it with the same one. The session stores each group's outcome,
+which then answers the copy. The sender also reports its `lowest` sequence that is still unanswered.
+Outcomes below that are dropped, and the rest are the session's deduplication window. A native
+client has a session of its own, and a gateway has one for its other clients.
 
 All open sessions are in memory. Those that were used are written to TREE_SESSIONS once per
 transaction.

@@ -1,8 +1,8 @@
 """Decodes records and index entries into Python objects, for code that expects corrupt ones.
 
-A record is one version of a key. Its *position* is the pair (main, sub) of its revision.
-The store must be able to read its own pages, but its entries may have any content.
-server/offline/salvage uses this to copy what is intact out of a corrupt database.
+A record's position is the pair (main, sub). The store must be able to read its own pages, but its
+entries may have any content. server/offline/salvage uses this to copy what is intact out of a
+corrupt database.
 """
 
 from collections import namedtuple
@@ -69,7 +69,7 @@ def may_be_chunk(bytes key not None, bytes value not None):
         return True
     if decode_record(slice_of(value), main, sub, &record) != STATUS_OK:
         return False
-    # The message may end within its value, but the revision comes before that.
+    # The KeyValue may end within its value, but the revision comes before that.
     decode_kv(record.kv.p, record.kv.n, &kv)
     return <uint64_t>kv.mod_revision == main
 
@@ -102,7 +102,7 @@ def maybe_record(ReadTxn txn not None, position):
             return None
         message, key = bytes_of(record.kv), bytes_of(kv.key)
         kv_buf_clear(&buf)
-        # A lost stamp (time, author and message) does not make the key and the value unusable.
+        # A lost stamp does not make the key and the value unusable.
         has_lost_stamp = not is_intact(append_stamp(txn.txn, &record, &buf))
         has_lost_metadata = not is_intact(append_metadata(txn.txn, &record, &buf))
         check_memory(buf.err)

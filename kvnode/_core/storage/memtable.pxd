@@ -65,7 +65,7 @@ ctypedef struct MappedTable:
     SkipListNode *tails[TREE_COUNT][HEIGHT_MAX]  # the last node on each level of each skip list
     SkipListNode *unsorted[UNSORTED_MAX]  # new nodes that are not in their skip lists yet
     int unsorted_count
-    SkipListNode *finger[HEIGHT_MAX]  # the position after the last node inserted before a tail
+    SkipListNode *finger[HEIGHT_MAX]  # the position after the last node inserted, not appended
 
 cdef inline SkipListNode *node_at(const MappedTable *table, Ref ref) noexcept nogil:
     return <SkipListNode *>(table.nodes + <size_t>ref * UNIT_BYTES) if ref else NULL

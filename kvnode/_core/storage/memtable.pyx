@@ -1,9 +1,8 @@
 """Memtable: recent changes to all trees, in shared memory. One process writes, and any may read.
 
-A commit in LMDB rewrites several pages, even for one small key. So changes collect in a table,
-which layered_store.pyx puts in front of the database. When it has grown, it is *frozen*: it takes
-no more writes. It is then *flushed*: written to LMDB in one transaction
-(docs/internals/memtable.md). A *tree* is one of the database's sorted maps.
+A commit in LMDB rewrites several pages, even for one small key. So changes collect in a memtable,
+which layered_store.pyx puts in front of the database. When the table has grown, it is frozen, and
+then flushed to LMDB in one transaction (docs/internals/memtable.md).
 
 A table is a sparse memory file, so only the bytes in use take memory. It has four parts:
 
@@ -12,10 +11,11 @@ A table is a sparse memory file, so only the bytes in use take memory. It has fo
     nodes      one per key. The nodes of a tree form a skip list, for scans and for the flush
     versions   the values of each key, newest first, and a Commit after each transaction
 
-Nodes are apart from values, so that a search touches few pages. Both parts only grow. A version's
-offset is therefore also its age: a reader's snapshot is the offset of a Commit, and it skips the
-versions after it. A scan steps through nodes, so a hot key costs it no more than any other.
-An offset is stored as a *Ref*, which counts in UNIT_BYTES from the start of its part. 0 means none.
+Skip-list nodes are stored apart from values, so that a search touches few pages. Both parts only
+grow. A version's offset is therefore also its age: a reader's snapshot is the offset of a Commit,
+and it skips the versions after it. A scan steps through nodes, so a hot key costs it no more than
+any other. An offset is stored as a `Ref`, which counts in UNIT_BYTES from the start of its part. 0
+means none.
 
 Invariants:
  T1 Whatever a reader can reach is complete. The writer fills in a node or a Commit, and then links

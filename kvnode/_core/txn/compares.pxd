@@ -13,7 +13,7 @@ from kvnode._core.txn.passes cimport Passes
 ctypedef struct CompareView:
     StoreTxn txn
     uint64_t revision
-    uint64_t floor  # records up to this revision may have been freed
+    uint64_t floor  # the GC horizon
     int64_t uncounted  # tombstones up to this revision cost no work
     kv_buf *scratch  # for chunked values
     Gaps *gaps  # NULL in a gateway
@@ -24,7 +24,7 @@ ctypedef struct CompareRun:
     bint any_key  # a step has found a live key in the range
     bint holds  # the result
     uint64_t work  # of the last step (work_budget.pxd)
-    Passes *passes  # where it counts as a pass, or NULL; only for a compare that never pauses
+    Passes *passes  # where it counts as a range pass, or NULL; only for a compare that never pauses
 
 cdef Status compare_step(
     CompareRun *run,

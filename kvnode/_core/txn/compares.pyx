@@ -1,9 +1,9 @@
 """Evaluates the conditions of a Txn with etcd 3.7's semantics, at once or in steps.
 
 A compare must hold for every key in its range. If there is no key, zeros are compared, and a value
-compare fails. Only the union member that matches the target is used. The *view* is a transaction of
-the store and the revision to compare at. Keys that have changed since that revision are read from
-their history, so pausing does not change the result.
+compare fails. Only the union member that matches the target is used. The caller passes a
+transaction of the store, and the revision to compare at. Keys that have changed since that revision
+are read from their history, so pausing does not change the result.
 
 A step has two limits. The applier passes `cost_max`, and refuses a Txn that exceeds it. All members
 must agree on that, so the cost depends only on the data. A gateway passes `work_max`, and only

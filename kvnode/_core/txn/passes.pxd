@@ -4,7 +4,7 @@ from libc.stdint cimport uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 
-# The passes of one request. It starts as all zeros.
+# The range passes of one request. It starts as all zeros.
 ctypedef struct Passes:
     uint64_t free_work  # of the visits so far that belong to a free pass
     kv_buf segments  # Segment, in key order

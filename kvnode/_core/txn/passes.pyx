@@ -1,18 +1,16 @@
-"""Counts how often a request has passed over each key, because the first three passes are free.
+"""Counts how often a request has passed over each key, because three range passes are free.
 
-All other writes wait while the applier executes a request. So a request's work is counted, and one
-that exceeds its budget is refused (work_budget.pyx). *Free* work is left out of that count.
-
-A *pass* is one compare, read or delete of a range. With three, a Txn can compare, read and clear a
-prefix of any size, but can't scan it a hundred times. The bounds of the ranges divide the keys into
-*segments*, which have one count each. For example, after scans of [a, d) and [b, c):
+Free work is left out of the request's budget (work_budget.pyx). With three free passes, a Txn can
+compare, read and clear a prefix of any size, but can't scan it a hundred times. The bounds of the
+ranges divide the keys into key intervals (`Segment`), which have one count each. For example, after
+scans of [a, d) and [b, c):
 
     from a: 1 pass    from b: 2 passes    from c: 1 pass    from d: none
 
 Invariants:
 1. The counts depend only on the request and on live keys, so they are the same on every member.
-2. A scan adds at most two segments. Starting a scan is charged even if its keys are free, so the
-   budget ends a request at about 16,000 segments.
+2. A scan adds at most two intervals. Starting a scan is charged even if its keys are free, so the
+   budget ends a request at about 16,000 intervals.
 """
 
 from libc.stdint cimport uint8_t
@@ -47,12 +45,12 @@ cdef inline kv_slice start_of(const Passes *passes, size_t index) noexcept nogil
 
 
 cdef inline size_t passes_before(const Passes *passes, size_t index) noexcept nogil:
-    """Returns the count of the keys that directly precede a segment."""
+    """Returns the count of the keys that directly precede an interval."""
     return segment_at(passes, index - 1).passes if index else 0
 
 
 cdef size_t first_after(const Passes *passes, kv_slice key) noexcept nogil:
-    """Returns the index of the first segment that starts after `key`, or the number of segments."""
+    """Returns the index of the first interval that starts after `key`, or else their number."""
     cdef size_t middle
     cdef size_t low = 0
     cdef size_t high = segment_count(passes)
@@ -66,7 +64,7 @@ cdef size_t first_after(const Passes *passes, kv_slice key) noexcept nogil:
 
 
 cdef size_t split_at(Passes *passes, kv_slice key) noexcept nogil:
-    """Makes a segment start at `key`, and returns its index."""
+    """Makes an interval start at `key`, and returns its index."""
     cdef size_t index = first_after(passes, key)
     if index and kv_slice_cmp(start_of(passes, index - 1), key) == 0:
         return index - 1

@@ -3,7 +3,7 @@
 This is the PUBLISH request of docs/reference/protocol.md. It must have passed check_publication.
 
 An import compares its files with the store at some revision, and then publishes the differences.
-Nobody may have changed the compared keys in between. A *guard* states that for a key or a range: it
+Nobody may have changed the compared keys in between. A guard states that for a key or a range: it
 still has the given number of keys, and none was modified after that revision. For example, an
 import has read 3 keys under "app/" at revision 40. Its guard fails if "app/" now has 2 or 4 keys,
 or one that was put at revision 41.
@@ -18,7 +18,7 @@ Invariants:
 1. All checks precede the first write. The keys differ, so no write affects another's check.
 2. Ranges of guards don't overlap, so together they are one scan, which the budget does not count.
 3. Patterns are charged for the bytes that they examine, and matching stops at the bound.
-4. Deletes alone are never refused for lack of space. They lose their message instead.
+4. Deletes alone are never refused for lack of space. They lose their commit message instead.
 """
 
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint64_t
@@ -232,7 +232,7 @@ cdef Code check_changes(
     cdef EncodedList puts = publication.puts
     cdef EncodedList deletes = publication.deletes
     cdef uint64_t total_bytes = 0  # limited by PUBLISH_BYTES_MAX
-    # This counts against the quota. Without puts, the message is left out (invariant 4).
+    # This counts against the quota. Without puts, the commit message is left out (invariant 4).
     cdef uint64_t stored_bytes = publication.message.n if puts.count else 0
     cdef PutReq put
     cdef kv_slice key
@@ -251,7 +251,7 @@ cdef Code check_changes(
 cdef bint admit_message(
     KeyWriter *writer, Budget *budget, const Publication *publication
 ) except -1 nogil:
-    """Returns whether to store the message.
+    """Returns whether to store the commit message.
 
     With puts, check_changes has charged its space already. For deletes, this charges it if it fits.
     """

@@ -1,8 +1,7 @@
-"""Executes a Txn without writes in steps, on a gateway's snapshots.
+"""Executes a Txn without writes in steps, on a gateway's read snapshots.
 
-Such a Txn needs no log entry, but may read the whole store. So it runs in short *steps*, between
-which the gateway serves other clients. Garbage collection (GC), which deletes compacted history,
-goes on meanwhile.
+Such a Txn needs no log entry, but may read the whole store. So it runs in short steps, between
+which the gateway serves other clients. Garbage collection (GC) goes on meanwhile.
 
 Protobuf puts the size of each nested response in front of it, so there are two passes. The first
 evaluates the compares, lists the operations of the chosen branches, and measures each Range. The
@@ -59,7 +58,7 @@ cdef extern from *:
 cdef void find_lowest(ReadOnlyTxn *txn, const Op *ops, size_t n) noexcept nogil:
     """Lowers txn.lowest to the oldest readable revision that these operations name.
 
-    gateway/long_reads reports it, so that GC keeps that revision's records while the Txn runs.
+    reads/long_reads reports it, so that GC keeps that revision's records while the Txn runs.
     """
     cdef size_t i
     for i in range(n):

@@ -1,14 +1,15 @@
 """The state hash, by which members check that they have made the same changes.
 
 Hashing the whole database would take too long for a frequent check. So each change updates a
-running hash, and members compare it at the same log index. A *record* is one version of a key. Its
-stored form links to the previous version, which one member may have freed and another not yet.
+running hash, and members compare it at the same log index.
 
 The state hash is a u64. Each record and event is folded in by its CRC:
 
     hash = rotl64(hash ^ crc, 23) * 0x9E3779B97F4A7C15
 
-For a record, the CRC covers its content rather than its stored form: these 48 bytes, key, value.
+For a record, the CRC covers its content rather than its stored form. The stored form points to the
+previous version, which garbage collection may have deleted on one member and not yet on another.
+The content is these 48 bytes, then the key and the value:
 
     0  u64 main revision     12 u32 1 for a tombstone    24 u64 version      40 u32 key length
     8  u32 sub revision      16 u64 create revision      32 u64 lease        44 u32 value length

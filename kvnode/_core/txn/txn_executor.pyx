@@ -1,6 +1,6 @@
 """Executes Txn requests with etcd 3.7's semantics.
 
-The request must have passed check_txn. A transaction runs in two steps, so that it can only be
+The request must have passed check_txn. A transaction runs in two phases, so that it can only be
 refused before its first write:
 
 1. `prepare` evaluates the compares, including nested ones, against the state before the
@@ -10,18 +10,18 @@ refused before its first write:
    deletes see earlier writes. The header of an operation's response holds only the revision at that
    point, and the header of a nested transaction is empty.
 
-The *budget* (work_budget.pyx) bounds the work of one request, and exempts its most expensive
-operation. Measuring a Range visits all its keys, even if it has a limit of 1. So the first such
-Range is *deferred*: it is measured only if the other operations alone exceed the bound.
+The budget (work_budget.pyx) exempts a request's most expensive operation. Measuring the cost of a
+Range visits all its keys, even if it has a limit of 1. So the first Range with a limit or
+count_only is measured last (`deferred`), and only if the other operations alone exceed the bound.
 
-Besides the response, a Txn writes to `outcome_body` its part of the *outcome*: the short form of
-the response that answers a retry (state/requests.pyx). The outcome is `partial` if the response has
-values, which it does not store.
+Besides the response, a Txn writes to `outcome_body` its part of the outcome that answers a retry
+(state/requests.pyx). An outcome stores no values, so it is `partial` if the response has any.
 
 Invariants:
 1. `prepare` never writes, and `run_branch` never refuses.
 2. Both visit the selected branches in the same depth-first order, which `path` relies on.
-3. A deferred Range is measured before it could change the verdict. Its pass counts from then on.
+3. The Range in `deferred` is measured before it could change whether the Txn is refused. Its range
+   pass counts from then on.
 """
 
 from libc.stdint cimport int64_t
@@ -102,10 +102,10 @@ cdef inline bint must_measure_deferred(const TxnRun *run) noexcept nogil:
 
 
 cdef Code charge(TxnRun *run, uint64_t work) except CODE_RAISED nogil:
-    """Charges an operation, and then the deferred Range if necessary.
+    """Charges an operation, and then the Range in `deferred` if necessary.
 
-    Measuring a Range visits all its keys. One operation is free, so the deferred Range can't change
-    the verdict while all other operations together are within the bound.
+    Measuring a Range visits all its keys. One operation is free, so that Range can't cause a
+    refusal while all other operations together are within the bound.
     """
     cdef Passes *passes
     cdef Code code = charge_work(run.budget, work)
@@ -118,7 +118,7 @@ cdef Code charge(TxnRun *run, uint64_t work) except CODE_RAISED nogil:
 
 
 cdef Code check_budget(TxnRun *run) except CODE_RAISED nogil:
-    """Returns the verdict on the operations so far as a Code, without adding one."""
+    """Returns a Code that says whether the operations so far fit the budget. Adds none."""
     return charge(run, work=0)
 
 

@@ -75,7 +75,7 @@ cdef inline bint exhausted(const Budget *budget) noexcept nogil:
     return budget.work_max != 0 and budget.work - free_work > work_limit(budget)
 
 cdef inline Passes *passes_for(Budget *budget, kv_slice range_end) noexcept nogil:
-    """Returns where a plain compare, read or delete counts as a pass, or NULL if it doesn't."""
+    """Returns where a plain compare, read or delete counts as a range pass, or else NULL."""
     if range_end.n == 0 or not budget.has_free_passes or budget.writeless or budget.work_max == 0:
         return NULL
     return &budget.passes

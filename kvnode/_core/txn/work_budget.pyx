@@ -2,20 +2,23 @@
 
 Every member executes the Raft log one request at a time, so a Txn that scans the store a hundred
 times would stop all writes. A timeout can't end it, because members would disagree on the result.
-So each request has a *budget* of work, and each operation has a cost that follows from the data
-alone. A *pass* is one compare, read or delete of a range. *Logical bytes* are the sizes of keys and
-values with a fixed overhead, whatever they take on disk. A *batch* is a PutBatch or a TxnBatch,
-whose items share one budget. The *format* is the version of the request's Raft log entry.
+So each request has a budget of work, and each operation has a cost that follows from the data
+alone. The items of a PutBatch or a TxnBatch share one budget. The rules depend on the format of the
+request's Raft log entry.
+
+Sizes are in *logical bytes*: those of keys and values plus a fixed overhead, whatever they take on
+disk.
 
 Each operation is measured and charged before the first write, so a refused request has no effect.
 docs/internals/bounds.md explains the design.
 
 Invariants:
 1. Costs count keys and logical bytes. They never depend on pages, on garbage collection, or on
-   which member responds. So every member and every replay reaches the same verdict.
-2. A request's first three passes over each key are free (passes.pyx), so they may cover a store of
-   any size. Its most expensive operation is free instead if that is more, and always in format 2.
-   Patterns, sorting by value, reading old revisions and a batch without writes are never free.
+   which member responds. So every member and every replay reaches the same decision.
+2. A request's first three range passes over each key are free (passes.pyx), so they may cover a
+   store of any size. Its most expensive operation is free instead if that is more, and always in
+   format 2. Patterns, sorting by value, reading old revisions and a batch without writes are never
+   free.
 3. An exhausted budget stays exhausted until the request ends.
 """
 

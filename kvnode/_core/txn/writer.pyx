@@ -1,14 +1,13 @@
 """Executes single operations (Put, DeleteRange, Range) and maintains the state hash.
 
-They run inside the apply loop's write transaction. Each change appends a *record*, which is one
-version of a key, or a *tombstone* for a delete. A record's `prev` names the version before it, its
-*depth* counts the versions, and its *stamp* has the time and the author. Each change also enters
-the *state hash*, which members compare to find corruption.
+They run inside the apply loop's write transaction. Each change appends a record, which is a
+tombstone for a delete, and updates the key index. Each change also enters the state hash
+(state_hash.pyx).
 
 Invariants:
 1. A record's prev points to the key's latest stored record, even to a compacted tombstone. So a
-   read that started before a compaction can still follow the chain. The price is that prev and
-   depth may differ between members, so the hash does not cover them.
+   read that started before a compaction can still follow the chain. The price is that prev and the
+   version depth may differ between members, so the hash does not cover them.
 2. The sub-revisions of a revision are 0, 1, 2... in the order of writing.
 3. A write is never refused. Callers check first, so only the store can fail.
 4. Every write keeps TREE_LEASE_KEYS consistent with the record's lease (leases.pyx).

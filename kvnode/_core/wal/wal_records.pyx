@@ -1,13 +1,12 @@
 """The WAL's record format, with its encoder, its scanner and the table of entry positions.
 
-The write-ahead log (WAL) stores the Raft log in a series of files, its *segments*. After a crash,
-the last one may end in a *torn tail*: a partial write that was never fsynced or acknowledged, and
-can be cut off. Cutting off a corrupt record that was fsynced would lose acknowledged writes. The
-format tells the two apart, because each header says how far the segment had been fsynced. No record
-follows the last fsync, so a header without data, the *mark*, does that job.
+After a crash, the last segment may end in a torn tail, which recovery must drop. A corrupt record
+that was fsynced looks the same, but dropping it would lose acknowledged writes. The format tells
+the two apart, because each header says how far the segment had been fsynced. No record follows the
+last fsync, so a sync mark does that job there.
 
-A *hard state* is Raft's term, vote and commit index. A snapshot record says that a snapshot has
-replaced the entries up to its index, S. A segment's *salt* is a random number in its file name.
+A hard state is Raft's term, vote and commit index. A snapshot record says that a snapshot has
+replaced the entries up to its index, S.
 
 A record is a 48-byte header followed by its data, zero-padded to a multiple of 8. Records follow
 each other from offset 0 of a segment. Integers are little-endian:
@@ -17,14 +16,14 @@ each other from offset 0 of a segment. Integers are little-endian:
      8 u32 data_crc        CRC32C of the data and its padding
     12 u32 length          bytes of data, without padding
     16 u16 magic           0x4c4b ("KL")
-    18 u8  kind            1 segment head, 2 entry, 3 hard state, 4 configuration, 5 snapshot,
-                           6 mark
+    18 u8  kind            1 segment preamble, 2 entry, 3 hard state, 4 configuration, 5 snapshot,
+                           6 sync mark
     19 u8  entry_type      Raft's entry type; 0 for other kinds
     20 u32 zero
-    24 u64 index           entry: its index; hard state: commit; snapshot: S; head: next index
-    32 u64 term            entry, snapshot: its term; hard state: term; head: term of index - 1
+    24 u64 index           entry: its index; hard state: commit; snapshot: S; preamble: next index
+    32 u64 term            entry, snapshot: its term; hard state: term; preamble: term of index - 1
     40 u64 durable_offset  how far this segment was fsynced when the record was encoded
-    48 data                hard state: u64 vote; snapshot and head: see storage/wal/state.py
+    48 data                hard state: u64 vote; snapshot and preamble: see storage/wal/state.py
 
 Hard state of term 7, vote 2, commit 9, first record of a segment of seed 0 (bytes 0..55):
     c2b776b2 00000000 c448501e 08000000 4b4c0300 00000000 0900000000000000 0700000000000000
@@ -35,10 +34,10 @@ Invariants
     seeds. Old bytes in a recycled segment are therefore never taken for records, and a client
     can't forge a record inside a value without knowing the salt.
  2. header_crc covers data_crc and prev_crc, so a record's CRC covers the whole WAL before it.
- 3. A mark follows the last fsynced record as proof of that fsync. It is written after the fsync and
-    needs none of its own. It is not part of the CRC chain: the next record overwrites it.
-    The next block starts with a copy of the mark, so that one corrupt block can't destroy both the
-    last records and their proof.
+ 3. A sync mark follows the last fsynced record as proof of that fsync. It is written after the
+    fsync and needs none of its own. It is not part of the CRC chain: the next record overwrites it.
+    The next block starts with a copy of the sync mark, so that one corrupt block can't destroy both
+    the last records and their proof.
  4. An entry with an existing index replaces that entry and all later ones. An index above
     last + 1 is a gap.
 
@@ -165,7 +164,7 @@ def record_bytes(length):
 
 
 cpdef uint64_t mark_copy_offset(uint64_t end) noexcept nogil:
-    """Return the file offset for the copy of a mark that is at the offset `end` (invariant 3)."""
+    """Return the file offset for the copy of a sync mark at the offset `end` (invariant 3)."""
     return (end + HEADER_BYTES + BLOCK_BYTES - 1) & ~<uint64_t>(BLOCK_BYTES - 1)
 
 
@@ -405,8 +404,9 @@ cdef class Encoder:
     ) except -1:
         """Encode entries[at:], each (index, term, entry type, data), and add them to `table`.
 
-        Stop at the first entry whose record and a mark would exceed the offset `limit`, and return
-        its position. A `fresh` segment accepts its first entry at any size, and grows if needed.
+        Stop at the first entry whose record and a sync mark would exceed the offset `limit`, and
+        return its position. A `fresh` segment accepts its first entry at any size, and grows if
+        needed.
         """
         cdef Py_buffer view
         cdef EntryRow row
@@ -440,13 +440,14 @@ cdef class Encoder:
         return n
 
     cpdef EncodedRecords take(self):
-        """Return the encoded records followed by a mark. The mark does not count in `offset`."""
+        """Return the encoded records, and a sync mark that does not count in `offset`."""
         cdef EncodedRecords chunk = EncodedRecords.__new__(EncodedRecords)
         cdef uint32_t crc = self.crc
         cdef uint64_t durable = self.durable_offset
         cdef uint64_t end = self.base + self.buf.n
-        # The mark is written only after the fsync, so it may claim all bytes before it. Later
-        # records must not inherit that claim, and the mark is not in the CRC chain (invariant 3).
+        # The sync mark is written only after the fsync, so it may vouch for all bytes before it.
+        # Later records must not inherit its durable offset, and the sync mark is not in the CRC
+        # chain (invariant 3).
         self.durable_offset = end
         self.put(MARK, entry_type=0, index=0, term=0, data=NULL, n=0)
         self.durable_offset = durable
@@ -489,7 +490,7 @@ cdef class Scanner:
         self.commit = max(self.commit, index)
 
     def next(self):
-        """Advance to the next head, configuration or snapshot record, and return its kind.
+        """Advance to the next preamble, configuration or snapshot record, and return its kind.
 
         The `record_*` attributes describe it. Return 0 at the end, where `offset` is the end of the
         last good record and `reason` explains why the scan stopped.
@@ -534,7 +535,7 @@ cdef class Scanner:
             length = header.length
             if self.chained and header.prev_crc != self.crc:
                 return self.stop(END_CHAIN)
-            # A mark names its own offset, whereas its copy names an earlier one (invariant 3).
+            # A sync mark names its own offset, whereas its copy names an earlier one (invariant 3).
             if kind == MARK and header.durable_offset == self.offset:
                 self.durable_offset = self.offset
                 return self.stop(END_MARK)
@@ -583,7 +584,7 @@ def find_proof(const uint8_t[::1] data not None, uint64_t start, uint32_t seed):
     Return (proof, durable, end). `proof` is the offset of the first header whose durable_offset
     (`durable`) is above `start`, or -1. Such a header proves that corruption at `start` is not a
     torn tail. `end` is the end of the last intact header, or `start`. A repair must zero up to
-    there. Copies of marks don't count for `end`, because they remain true and can't pass for
+    there. Copies of sync marks don't count for `end`, because they remain true and can't pass for
     records.
     """
     cdef size_t n = data.shape[0]

@@ -3,7 +3,7 @@
 It implements `DiskWriter` of storage/wal/disk.py. Each submitted buffer or rename gets the next
 ticket number. An eventfd wakes the caller's poll loop when tickets have finished.
 
-Each buffer may end with a *mark* (wal_records.pyx), which says that the records before it are
+Each buffer may end with a sync mark (wal_records.pyx), which says that the records before it are
 fsynced. Recovery uses it to tell corrupt records from an unfinished write. So it must not reach the
 disk before they do.
 
@@ -14,14 +14,14 @@ Invariants
  3. The first failed system call stops the thread. The error is kept, nothing more is written, the
     fsync is never retried, and no further ticket finishes. Linux may drop the pages of a failed
     fsync, so a second one could succeed without them.
- 4. The `mark_bytes` of the last buffer of an fsync (the mark) and its copy are written after that
-    fsync, and before the ticket finishes. They get no fsync of their own. Before later buffers
+ 4. The `mark_bytes` of the last buffer of an fsync (the sync mark) and its copy are written after
+    that fsync, and before the ticket finishes. They get no fsync of their own. Before later buffers
     overwrite both, the copy moves beyond those buffers. So finished tickets have their proof at any
     moment.
  5. An idle thread sleeps on a condition variable, without a timeout or spinning.
  6. An fsync covers at most PART_BYTES. So a slow disk shows progress during a large write.
 
-This is a C thread because a Python thread must take the GIL between two groups, which takes up to
+This is a C thread because a Python thread must take the GIL between two fsyncs, which takes up to
 5 ms while the loop decodes a large batch. For a single record both are equally fast: 6-33 against
 6-34 us p50 from submit to wake-up, on a disk without latency.
 """
@@ -69,14 +69,14 @@ cdef enum:
     PART_BYTES = 8 << 20
     NS_PER_BYTE = 500  # the slowest disk that never counts as stalled writes 2 MB/s
 
-cdef uint8_t ZEROS[BLOCK_BYTES + HEADER_BYTES]  # fills the gap between a mark and its copy
+cdef uint8_t ZEROS[BLOCK_BYTES + HEADER_BYTES]  # fills the gap between a sync mark and its copy
 
 cdef struct LogOperation:
     uint64_t ticket
     int fd  # the file to write, or the directory to fsync after a rename
     const uint8_t *p  # NULL for a rename
     size_t n
-    size_t mark_bytes  # the bytes of the mark, which follows the n bytes
+    size_t mark_bytes  # the bytes of the sync mark, which follows the n bytes
     int64_t offset
     const char *src
     const char *dst
@@ -185,7 +185,7 @@ cdef int write_and_sync(LogWriterState *state, LogOperation *ops, size_t n) noex
 cdef int write_unsynced(
     LogWriterState *state, int fd, iovec *iov, int count, uint64_t offset
 ) noexcept nogil:
-    """Write marks. A short write is harmless, because recovery also works without them."""
+    """Write sync marks. A short write is harmless, because recovery also works without them."""
     while pwritev(fd, iov, count, offset) < 0:
         if errno != EINTR:
             return fail(state, "pwritev of the durable mark")
@@ -201,11 +201,11 @@ cdef int move_mark_copy(
     """
     cdef uint8_t mark[HEADER_BYTES]
     cdef uint64_t target = mark_copy_offset(last.offset + last.n)
-    # Nothing moves if no marks are written, if the file has no earlier fsync, or if these buffers
-    # and their mark end before the present copy.
+    # Nothing moves if no sync marks are written, if the file has no earlier fsync, or if these
+    # buffers and their sync mark end before the present copy.
     if first.mark_bytes == 0 or first.offset == 0 or target == mark_copy_offset(first.offset):
         return 0
-    # The previous mark is still in the file, where the first buffer is about to be written.
+    # The previous sync mark is still in the file, where the first buffer is about to be written.
     cdef ssize_t got = pread(first.fd, mark, first.mark_bytes, first.offset)
     if got < 0:
         return fail(state, "pread of the durable mark")
@@ -214,7 +214,7 @@ cdef int move_mark_copy(
 
 
 cdef int write_mark(LogWriterState *state, LogOperation *last) noexcept nogil:
-    """Write the mark and its copy with one system call (invariant 4). Return 0 or -1."""
+    """Write the sync mark and its copy with one system call (invariant 4). Return 0 or -1."""
     cdef iovec iov[3]
     cdef uint64_t end = last.offset + last.n
     if last.mark_bytes == 0:
@@ -265,7 +265,7 @@ cdef void *run(void *arg) noexcept nogil:
         pthread_mutex_lock(&state.lock)
         while state.inbox.n == 0 and not state.stop:
             pthread_cond_wait(&state.wake, &state.lock)
-        # Take everything that is queued. The caller can queue more while this group is written.
+        # Take everything that is queued. The caller can queue more while these buffers are written.
         state.group, state.inbox = state.inbox, state.group
         kv_buf_clear(&state.inbox)
         pthread_mutex_unlock(&state.lock)
