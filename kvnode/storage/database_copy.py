@@ -1,8 +1,7 @@
 """Asks for a compacting copy of the current database, and waits for it.
 
 LMDB's file never shrinks, but a *compacting copy* has only the pages in use. It becomes a
-defragmented database, or a snapshot for another member. A *generation* is the folder of one
-database file (storage/layout).
+defragmented database, or a snapshot for another member.
 
 Role: the applier's side of a copy. The supervisor starts one copier (server/copier) for each
 connection to its socket.

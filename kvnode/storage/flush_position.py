@@ -1,11 +1,10 @@
 """The file `flushed` of a generation: a position that its database has durably reached.
 
-A *generation* is the folder of one database file. Applied entries first change only memory, and a
-*flush* writes them to that file. After a power cut, the entries since the last flush are applied
-again, so the WAL must keep them.
+Applied entries first change only a memtable, and reach the database with its flush. After a power
+cut, the entries since the last flush are applied again, so the WAL must keep them.
 
-This file tells how far the WAL may be cut without opening the database, which may be in use or
-corrupt. A generation is complete only once it has this file.
+This file tells which segments of the WAL may be removed. Asking the database would mean opening it,
+and it may be in use or corrupt. A generation is complete only once it has this file.
 
 Invariants:
   1. The file is written after the database is durable, so the database is never older.

@@ -1,17 +1,17 @@
 """Decides when the active memtable is frozen, and writes frozen tables to the database.
 
-A *memtable*, or table, holds recent changes in memory. Writes go to the *active* one, which is
-`store.tables[0]`. When that is large or old, it is *frozen* between two transactions, and a new one
-takes its place. A thread then *flushes* the frozen table: it writes it to LMDB in key order, in one
-fsynced transaction, and records the position (storage/flush_position). Flushing rarely is the
-point: a flush writes each page of the key index once, however many of its keys have changed.
+Writes go to the active memtable, which is `store.tables[0]`. When that table is large or old, it is
+frozen between two transactions, and a new one takes its place. A thread then flushes the frozen
+table: it writes it to LMDB in key order, in one fsynced transaction, and records the position
+(storage/flush_position). Flushes are rare on purpose, because a flush writes each page of the key
+index once, however many of its keys have changed.
 
 storage/disk/disk_space has the estimates for F6 and F8.
 The simulator runs `Flusher` with its own `FlushTarget` and thread.
 
 Invariants:
  F1 Tables reach the database whole, one at a time, and oldest first.
- F2 `index` is durable in the database. The WAL is cut only below it.
+ F2 `index` is durable in the database. Only WAL entries below it are removed.
  F3 A table is dropped only after its flush. If the disk is full it stays, and is tried again.
  F4 Any other failure is fatal: the disk may have lost what it had accepted.
  F5 Writes wait while the tables have no memory left, so the disk's speed bounds the load. A

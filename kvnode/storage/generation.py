@@ -1,8 +1,8 @@
 """Generations: a new database is prepared next to the current one and then replaces it.
 
-Other processes read the database all the time, so it can't be rewritten in place. Each database
-file has a numbered folder, its *generation*, and the file CURRENT names the one in use. Replacing
-CURRENT is atomic, so a crash leaves either the old database or the new one.
+Other processes read the database all the time, so it can't be rewritten in place. Instead, each
+generation has a numbered folder, and the file CURRENT names the one in use. Replacing CURRENT is
+atomic, so a crash leaves either the old database or the new one.
 
 Role: defragmentation copies the current database, and `install` adopts a snapshot received from
 another member (storage/snapshot/receive). Both then replace CURRENT and delete the old folder.
@@ -18,7 +18,7 @@ While a builder exists, the WAL must be kept from `builder.keep_from`, because a
 new database opens at its last flush. Call `abandon` before closing `database`.
 
 Invariants:
-  1. No start uses the new folder before the switch. The next start removes an interrupted build.
+  1. No start uses the new folder before the switch. The next start removes an unfinished one.
   2. CURRENT is replaced only when the new folder is complete and the new database has
      applied at least as much as the old one.
   3. The copy reads a single snapshot of the database, which includes its applied index.
@@ -103,7 +103,7 @@ class GenerationBuilder(Worker[bool]):
         return RetiredGeneration(self.database.switch_to(self.new))
 
     def abandon(self) -> None:
-        """Stops the build and removes its folder."""
+        """Stops the defragmentation and removes its folder."""
         self.close()
         if self.new is not None:
             self.new.close_database()

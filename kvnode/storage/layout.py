@@ -1,8 +1,8 @@
 """The files in the state folder, and which generation of the database is current.
 
-A *generation* is the folder of one database file. A defragmentation or a received snapshot creates
-the next, while readers still use the old one. It is *complete* once it has the file `flushed`,
-which is written after the database is durable, and removed before the database is deleted.
+A defragmentation or a received snapshot creates the next generation, while readers still use the
+old one. A generation is complete once it has the file `flushed`, which is written after the
+database is durable, and removed before the database is deleted.
 
 state/
   CURRENT        the number of the current generation, in a checked file (storage/disk/files)
@@ -104,7 +104,7 @@ def find_current(root: Path) -> int | None:
             f"away but the one that was in use, or {REPLACE_MEMBER}"
         )
     for number in set(generations(root)) - set(complete):
-        # It may have been current, and a start would delete it as an interrupted build.
+        # It may have been current, and a start would delete it as an unfinished generation.
         if exists(folder_of(root, number) / USE_LOCK):
             raise CorruptionError(
                 f"{root / CURRENT} is missing or corrupt, and generation {number} has no file "

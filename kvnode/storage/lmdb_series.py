@@ -4,7 +4,7 @@ The series 0.9 and 1.0 can't read each other's files, and report them just like 
 build from source uses the system's library, so an upgrade of the system can change the series.
 LMDB has no function that tells a file's series, so this module reads the header.
 
-A file starts with two *meta pages*. Each has these fields, after a page header of 16 bytes in the
+A file starts with two meta pages. Each has these fields, after a page header of 16 bytes in the
 series 0.9, and of 24 bytes in 1.0:
 
      0  u32  0xBEEFC0DE

@@ -1,8 +1,7 @@
 """Tells the processes of a node which memtables exist, and keeps the tables alive.
 
-A *memtable* holds the recent changes of one database file, its *generation*, until they are written
-to LMDB. It is a memory file without a name, so another process needs its descriptor. The applier is
-the only writer.
+A memtable belongs to one generation. It is a memory file without a name, so another process needs
+its descriptor. The applier is the only writer.
 
 The supervisor creates the registry, and its children inherit it. It is a socket pair with one
 datagram in its queue. The datagram carries the descriptors of all tables, and the generation that
@@ -35,7 +34,7 @@ TableListing = list[tuple[int, int]]
 
 
 class MemtableRegistry:
-    """`epoch` is a shared u64. LayeredStore raises it after each `change`."""
+    """The registry epoch is a shared u64. LayeredStore raises it after each `change`."""
 
     def __init__(self) -> None:
         self._sender, self._receiver = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)

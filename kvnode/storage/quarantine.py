@@ -1,7 +1,6 @@
 """The quarantine file, which records that a member's database is corrupt.
 
-A member in *quarantine* serves no client, and waits for a copy of the leader's database. A
-*generation* is the folder of one database file, and CURRENT names the one in use (storage/layout).
+A member in quarantine serves no client, and waits for a copy of the leader's database.
 
 Role: the file `QUARANTINE` next to CURRENT names a generation that must not be read or written. It
 exists, across restarts, from the moment corruption is found until another member's snapshot has

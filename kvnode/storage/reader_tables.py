@@ -1,14 +1,13 @@
 """Keeps LMDB's reader tables in memory instead of on the database's disk.
 
-A *reader table* lists the open read transactions of one database file, or *generation*, so that the
-writer does not reuse their pages. LMDB finds it by adding "-lock" to the path that it opens, so
-links can put it elsewhere.
+Every read transaction writes to the reader table, which LMDB normally maps from `lock.mdb`. A write
+to a page that was written back waits for the disk, so a hanging disk would stop all reads, even of
+cached data.
 
-Role: every read transaction writes to the reader table, which LMDB normally maps from `lock.mdb`.
-A write to a page that was written back waits for the disk, so a hanging disk would stop all reads,
-even of cached data. A node's processes therefore open databases through links in the run folder.
-The tables are anonymous memory files of the supervisor, which no other program can remove.
-The database's writer creates the links:
+LMDB finds the table by adding "-lock" to the path that it opens, so symbolic links can put it
+elsewhere. A node's processes open databases through such links in the run folder. The tables are
+anonymous memory files of the supervisor, which no other program can remove. The database's writer
+creates the links:
 
     RUN/data-00000001        -> DATA/member/state/00000001/data.mdb
     RUN/data-00000001-lock   -> /proc/SUPERVISOR/fd/N, or lock.mdb next to the database if all files

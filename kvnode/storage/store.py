@@ -1,9 +1,7 @@
 """Opens and closes the current generation: its database, and the memtables in front of it.
 
-A *generation* is a numbered folder with one LMDB database. A defragmentation or a received snapshot
-creates the next one, and the file CURRENT names the one in use (storage/layout). *Memtables* hold
-the changes since the last flush, in shared memory. The *registry* lists them for all processes, and
-keeps them alive while the applier restarts.
+The file CURRENT names the generation (storage/layout), and the registry has its memtables
+(storage/memtable_registry).
 
 Invariants:
   1. The folder that CURRENT names is complete (storage/flush_position).
@@ -305,7 +303,7 @@ def open_for_write(
 
 
 def _prepare(root: Path, quota_bytes: int) -> int:
-    """Cleans up interrupted builds and returns the current generation, creating it if needed."""
+    """Cleans up unfinished generations and returns the current one, creating it if needed."""
     layout.restore_current(root)
     current = current_generation(root)
     folders = {number: folder_of(root, number) for number in layout.generations(root)}

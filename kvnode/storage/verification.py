@@ -1,8 +1,8 @@
 """Records whether a member's database is verified, and keeps the previous one until it is.
 
-A snapshot carries its sender's corruption. So a database is *verified* only once this member's
-scrubber has completed a pass over it without a finding, and only until it has one. The empty file
-`verified` in the generation's folder records that (storage/layout).
+A snapshot carries its sender's corruption. So a database counts as verified only after this
+member's own scrub pass. The empty file `verified` in the generation's folder records that
+(storage/layout).
 
 Invariants:
   1. A database without that file is unverified. That covers a new snapshot, an old database that

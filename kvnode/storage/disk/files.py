@@ -1,6 +1,6 @@
 """Durable file operations and file locks for the state folder.
 
-A *checked* file ends with one more line, which has the checksum of its content:
+A *checked file* ends with one more line, which has the checksum of its content:
 
     1
     crc32c 90f599e3

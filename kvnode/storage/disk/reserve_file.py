@@ -3,7 +3,7 @@
 Recovering from a full disk needs space too. So the file shrinks for a start, for a received
 snapshot, and for the defragmentation of a stopped node. It grows back when there is space.
 
-The node also leaves some of the disk free, its *headroom* (storage/disk/disk_space). Other programs
+The node also leaves some of the disk free, its headroom (storage/disk/disk_space). Other programs
 can take that space, but not the blocks of this file.
 
 Invariants:

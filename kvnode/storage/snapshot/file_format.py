@@ -1,8 +1,8 @@
-"""The format of a snapshot file: an LMDB database followed by a tail that identifies it.
+"""The format of a snapshot file: an LMDB database followed by a footer that identifies it.
 
 Role: layout only.
 
-The database comes first, so removing the tail turns a received file into a usable database.
+The database comes first, so removing the footer turns a received file into a usable database.
 
      0  char[8] "KVNSNAP1"
      8  u32  version = 4
@@ -33,7 +33,7 @@ FOOTER_BYTES = _FOOTER.size + _CRC_BYTES
 
 
 class SnapshotID(NamedTuple):
-    """Identifies a file. `file` distinguishes copies at one index; `size` includes the tail."""
+    """Identifies a file. `file` distinguishes copies at one index; `size` includes the footer."""
 
     index: int  # type: ignore[assignment]
     term: int
@@ -42,7 +42,7 @@ class SnapshotID(NamedTuple):
 
 
 class SnapshotFooter(NamedTuple):
-    """The fields of the tail."""
+    """The fields of the footer."""
 
     database_crc: int
     index: int  # type: ignore[assignment]
@@ -52,13 +52,13 @@ class SnapshotFooter(NamedTuple):
     database_bytes: int
 
     def encode(self) -> bytes:
-        """Returns the tail's bytes."""
+        """Returns the footer's bytes."""
         body = _FOOTER.pack(MAGIC, VERSION, *self, 0)
         return body + crc32c(body).to_bytes(_CRC_BYTES, "little")
 
 
 def decode_footer(data: bytes) -> SnapshotFooter:
-    """Decodes a tail. Errors: DecodeError if it is corrupt or not a tail."""
+    """Decodes a footer. Errors: DecodeError if it is corrupt or not a footer."""
     if len(data) != FOOTER_BYTES or data[: len(MAGIC)] != MAGIC:
         raise DecodeError("not the tail of a snapshot file")
     if crc32c(data[:-_CRC_BYTES]) != int.from_bytes(data[-_CRC_BYTES:], "little"):

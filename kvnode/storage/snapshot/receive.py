@@ -1,8 +1,7 @@
 """Receives a snapshot file from another member.
 
-The file is an LMDB database, followed by a *tail* with its checksum and its position in the log.
-*Sealing* the checked database adds the file `flushed`. The folder can then become this member's
-next database, or *generation*, by a rename.
+The file arrives in a folder of its own, and is checked against its footer. Sealing it then adds the
+file `flushed`, so that a rename can make the folder this member's next generation.
 
 Role: writes the chunks, records how much is durable so that a transfer can resume after a restart,
 verifies the complete file, and turns it into a complete generation.
@@ -221,7 +220,7 @@ class IncomingFolder:
         refuse_other_series(self.path / DATA, "the leader's database", SNAPSHOT_REMEDY)
 
     def _check(self) -> SnapshotFooter:
-        """Reads the file back and compares it with its tail."""
+        """Reads the file back and compares it with its footer."""
         footer = decode_footer(os.pread(self._fd, FOOTER_BYTES, self.received - FOOTER_BYTES))
         name = self.name
         actual = (footer.index, footer.term, footer.cluster, footer.file, footer.database_bytes)

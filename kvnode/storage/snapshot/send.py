@@ -1,8 +1,7 @@
-"""Snapshots for other members: a compact copy of the current database, followed by a tail.
+"""Snapshots for other members: a compact copy of the current database, followed by a footer.
 
 A member needs one if it lags further than the Raft log reaches back, or if its database is corrupt.
-`SnapshotCopy` creates the file while writes continue, and `OutgoingFile` reads it. The *tail* has
-the copy's checksum and its position in the log.
+`SnapshotCopy` creates the file while writes continue, and `OutgoingFile` reads it.
 
     state/outgoing/<file>/data.mdb         see storage/snapshot/file_format; `file` is hexadecimal
 

@@ -75,7 +75,7 @@ class Disk(Protocol):
 
 
 def open_existing(disk: Disk, path: str, write: bool) -> int:
-    """Returns a handle of a segment or a spare. Errors: DiskError if that is not permitted."""
+    """Returns a handle of a used or preallocated segment. Errors: DiskError if not permitted."""
     try:
         return disk.open(path, write=write)
     except PermissionError as error:

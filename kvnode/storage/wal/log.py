@@ -1,10 +1,8 @@
 """The write-ahead log (WAL): group commit, reading, and the rotation and recycling of segments.
 
-The WAL is a series of files, its *segments*. Records are encoded in memory, and `submit` hands them
-to a thread that writes and fsyncs them together. It returns a *ticket*, a rising number by which
-the caller learns that they are durable. After the fsync, the writer appends a *sync mark*. It tells
-recovery that they were fsynced, and the next write overwrites it. A *spare* is a file that is ready
-to become the next segment.
+Records are encoded in memory. `submit` hands them to a thread that writes and fsyncs them together,
+and returns their ticket. When a segment is full, the WAL continues in a preallocated one
+(spares.py).
 
 The WAL is used from one thread. The `Disk` provides all I/O, the writer thread and randomness.
 
@@ -20,13 +18,13 @@ Invariants
  1. Records saved before a submit count as durable only when completed() >= its ticket.
  2. Records are only appended. An entry with an existing index replaces that entry and all later
     ones. Recovery uses the same table, so it gets the same result.
- 3. Each segment starts with a head, which is a copy of the current `LogState`. A segment is removed
-    only after the head of the next one is durable.
+ 3. Each segment starts with a preamble, which is a copy of the current `LogState`. A segment is
+    removed only after the preamble of the next one is durable.
  4. A new segment gets its name only after the previous one is fully fsynced (the writer's order).
  5. After the first failure every call raises LogFailedError. Nothing is retried.
  6. A record that is larger than a segment comes first in its segment and extends it.
  7. A call reserves its segments before it encodes a record, so NoSpaceError leaves the WAL
-    unchanged. The reservation includes the copy of the mark, in the block after the records.
+    unchanged. The reservation includes the copy of the sync mark, in the block after the records.
 
 Raft's rules are in raft/, and the handling of corruption is in recover.py.
 """
@@ -95,9 +93,9 @@ class Log:
         self.table = scan.table
         self.segments = scan.segments  # the last one is open
         self.segment_bytes = segment_bytes
-        # Records and their mark end at or before this offset. The last block is for its copy.
+        # Records and their sync mark end at or before this offset. The last block is for its copy.
         self._limit = (segment_bytes - HEADER_BYTES) // BLOCK_BYTES * BLOCK_BYTES
-        self._head_end = scan.head_end  # the offset after the head record of the open segment
+        self._head_end = scan.head_end  # the offset after the preamble of the open segment
         self.encoder = Encoder()
         self.encoder.begin(scan.segments[-1].seed, scan.crc, scan.end, durable_offset=scan.end)
         self._in_flight: list[_SubmittedWrite] = []
@@ -233,7 +231,7 @@ class Log:
         encoder = self.encoder
         at = 0
         while True:
-            # A segment that has only its head takes a record of any size (invariant 6).
+            # A segment that has only its preamble takes a record of any size (invariant 6).
             fresh = encoder.offset == self._head_end
             number = self.segments[-1].number
             at = encoder.entries(listed, at, self.table, number, self._limit, fresh)
@@ -292,7 +290,8 @@ class Log:
             segment = self.segments[-1]
             offset = self.encoder.offset - pending
             chunk = self.encoder.take()
-            # The last HEADER_BYTES of the chunk are the mark, which is written after the fsync.
+            # The last HEADER_BYTES of the chunk are the sync mark, which is written after the
+            # fsync.
             self._ticket = self.writer.submit(segment.handle, offset, chunk, HEADER_BYTES, here)
             if segment.head_ticket is None:
                 segment.head_ticket = self._ticket
@@ -431,7 +430,7 @@ class Log:
         return True
 
     def close(self) -> None:
-        """Write the remaining records, fsync the closing mark, and close all files.
+        """Write the remaining records, fsync the closing sync mark, and close all files.
 
         After a failure it only closes the files. Blocking: waits for the writer and all jobs.
         """
@@ -460,7 +459,7 @@ class Log:
         self.encoder.record(kind, index, term, body)
 
     def _fits(self, size: int) -> bool:
-        """Return whether `size` bytes of records, plus a mark, fit into the open segment."""
+        """Return whether `size` bytes of records, plus a sync mark, fit into the open segment."""
         offset = self.encoder.offset
         return offset + size + HEADER_BYTES <= self._limit
 
@@ -489,7 +488,7 @@ class Log:
         return bool(sizes)
 
     def _rotate(self) -> None:
-        """Finish the open segment, and start the next one with a head record."""
+        """Finish the open segment, and start the next one with its preamble."""
         self.submit()
         encoder = self.encoder
         writes = self._ticket - (self.segments[-1].head_ticket or 0) + 1
@@ -509,12 +508,12 @@ class Log:
 
 
 def _file_bytes(end: int) -> int:
-    """Return the size of a file that holds records up to `end`, their mark and its copy."""
+    """Return the size of a file that holds records up to `end`, their sync mark and its copy."""
     return mark_copy_offset(end) + HEADER_BYTES
 
 
 def _usable_size(segment_bytes: int) -> int:
-    """Return the size, raised if the copy of a mark would not fit. Raises ConfigError."""
+    """Return the size, raised if the copy of a sync mark would not fit. Raises ConfigError."""
     if segment_bytes < SEGMENT_BYTES_MIN or segment_bytes % 8:
         rule = f"at least {SEGMENT_BYTES_MIN} and a multiple of 8"
         raise ConfigError(f"a WAL segment can't have {segment_bytes} bytes: it must be {rule}")

@@ -1,11 +1,10 @@
 """WAL recovery: replays the segments, and distinguishes a torn tail from corruption.
 
-A *torn tail* is a write that a crash has interrupted. Nothing in it was acknowledged, so it may be
-dropped. A corrupt record that was once fsynced looks the same, but dropping it could lose a
-committed entry. So recovery looks for proof of an fsync. Each header has a *durable offset*: how
-far its file, the *segment*, was fsynced when the record was encoded. After each fsync of a *group*
-of records, the writer adds a *sync mark*, which is a header that only carries this proof. A copy of
-the mark is in a later block than the records, so one corrupt block can't destroy both.
+Nothing in a torn tail was acknowledged, so it may be dropped. A corrupt record that was once
+fsynced looks the same, but dropping it could lose a committed entry. So recovery looks for proof of
+an fsync. Each header has a *durable offset*: how far its segment was fsynced when the record was
+encoded. The records of the last fsync have no later record to prove it, so a sync mark follows
+them. A copy of it is in a later block than the records, so one corrupt block can't destroy both.
 
 `scan_log` only reads, and `repair` then prepares the WAL for writing. `known_durable_index` is the
 highest index that is known to have been durable here, such as the applied or flushed index.
@@ -15,20 +14,20 @@ Let X be the end of the last good record of the last segment.
  1. An invalid record in any earlier segment is corruption, because a segment is fully fsynced
     before the next one gets its name.
  2. If an intact header after X records a durable offset above X, the bytes at X were once fsynced.
-    That is corruption. So is a file without a mark that is shorter than when it was fsynced.
+    That is corruption. So is a file without a sync mark that is shorter than when it was fsynced.
  3. If the WAL ends below `known_durable_index`, or starts after the data in the database,
     acknowledged entries are missing. That is corruption.
  4. Otherwise nothing shows that the bytes at X were fsynced, so they are a torn tail. Every intact
-    header after X, except copies of marks, is zeroed and fsynced before anything is appended.
+    header after X, except copies of sync marks, is zeroed and fsynced before anything is appended.
 
 One of three things proves that an acknowledged record was fsynced: a later record that was encoded
-after the fsync, the mark or its copy, or `known_durable_index`. The mark and its copy are written
-before the acknowledgement. They survive a crash of the process, and the next fsync or a clean stop
-makes the copy durable.
+after the fsync, the sync mark or its copy, or `known_durable_index`. The sync mark and its copy are
+written before the acknowledgement. They survive a crash of the process, and the next fsync or a
+clean stop makes the copy durable.
 
-One kind of loss is mistaken for a torn tail. It needs a disk that loses the last records *after*
-fsyncing them, before a flush covers them. The copy of the mark must be lost too, through a power
-cut or a second corrupt block. So `repair` warns whenever the WAL ends without a mark.
+One kind of loss is mistaken for a torn tail. It needs a disk that loses the last records after
+fsyncing them, before a flush covers them. The copy of the sync mark must be lost too, through a
+power cut or a second corrupt block. So `repair` warns whenever the WAL ends without a sync mark.
 """
 
 import itertools
@@ -69,8 +68,8 @@ class LogScan:
     unproven: bytes = b""  # the checked bytes from there to `end`
     reason: int = CLOSED  # why the scan ended
     zero_end: int = 0  # the end of the last intact header after `end`
-    has_mark_copy: bool = False  # whether the mark at `end`, if there is one, has its copy
-    headless: Segment | None = None  # a final segment whose head was never fsynced
+    has_mark_copy: bool = False  # whether the sync mark at `end`, if there is one, has its copy
+    headless: Segment | None = None  # a final segment whose preamble was never fsynced
     records: int = 0
     bytes: int = 0
 
@@ -113,7 +112,7 @@ def index_before_log(disk: Disk, folder: str) -> int:
 
 
 def log_owner(disk: Disk, folder: str) -> tuple[int, int]:
-    """Return the (cluster id, member id) in the first segment's head. Raises CorruptionError."""
+    """Return the (cluster id, member id) in the first preamble. Raises CorruptionError."""
     first = list_segments(disk, folder)[0]
     first.handle = disk.open(first.path, write=False)
     try:
@@ -322,7 +321,7 @@ def repair(disk: Disk, folder: str, scan: LogScan) -> None:
 
 
 def write_mark(disk: Disk, segment: Segment, crc: int, end: int) -> None:
-    """Write the mark at `end` and its copy. The segment must be fsynced up to there."""
+    """Write the sync mark at `end` and its copy. The segment must be fsynced up to there."""
     encoder = wal_records.Encoder()
     encoder.begin(segment.seed, crc, end, durable_offset=end)
     mark = bytes(encoder.take())

@@ -1,23 +1,22 @@
-"""Spare segments, which are prepared in the background or recycled from cut segments.
+"""Preallocated segments, which are created in the background or recycled from removed ones.
 
-A *segment* is one file of the WAL, and is *cut* when its entries are no longer needed. A *spare* is
-a file that is ready to become the next segment, so that no write waits while one is created. The
-checksums of each segment start from another *seed*.
+No write should wait while the next segment is created, so files (`Spare`) are kept ready for that.
+A segment whose entries are no longer needed is removed from the WAL, and can be recycled as one.
 
-A spare's content does not matter, because old records are invalid under the new segment's seed.
+Such a file's content does not matter, because old records are invalid under the new segment's salt.
 Its blocks are already allocated and written, so an fsync touches no metadata. Writing 2.3 KB with
 fdatasync took 140 us (p50) in a zero-filled file, 165-187 us in an allocated one, and 194-224 us
 when appended.
 
-Zeros double the bytes that a growing WAL writes, and large writes gain nothing from them. So a new
-spare is only allocated while the WAL's writes are large.
+Zeros double the bytes that a growing WAL writes, and large writes gain nothing from them. So while
+the WAL's writes are large, a new file is allocated but not filled.
 
 Invariants
- 1. Cut segments are removed oldest first, and the folder is fsynced after each. The segments that
+ 1. Segments are removed oldest first, and the folder is fsynced after each. The segments that
     remain after a crash are therefore consecutive. If a removal fails, the next one repeats it, and
     so does `trim`.
  2. Jobs run in order in one background thread. The caller waits for them only in `close`.
- 3. A spare is prepared ahead only while the disk has ample space. Otherwise it comes from a cut.
+ 3. A file is created ahead only while the disk has ample space. Otherwise one is recycled.
 """
 
 import logging
@@ -49,22 +48,22 @@ class _SpareJob(NamedTuple):
 
 
 class Spares:
-    """Keeps `keep` spare segments of `segment_bytes` ready."""
+    """Keeps `keep` preallocated segments of `segment_bytes` ready."""
 
     def __init__(self, disk: Disk, folder: str, segment_bytes: int, keep: int) -> None:
-        """Adopt the usable spares of an earlier process, and delete the rest."""
+        """Adopt the usable preallocated segments of an earlier process, and delete the rest."""
         self._disk = disk
         self._folder = folder
         self._segment_bytes = segment_bytes
         self._keep = keep
         self._next_number = 0
-        self._first_kept = 0  # the segments with lower numbers have been cut
+        self._first_kept = 0  # the segments with lower numbers have been removed from the WAL
         self._removal_has_failed = False
         self._repeats = Repeats()
         self.fills_zeros = True
         self.ready: deque[Spare] = deque()
         self.jobs: deque[_SpareJob] = deque()
-        self.error: OSError | None = None  # why no spare could be created
+        self.error: OSError | None = None  # why no file could be created
         for name in filter(NAME.fullmatch, disk.listdir(folder)):
             path = f"{folder}/{name}"
             handle = open_existing(disk, path, write=True)
@@ -76,7 +75,7 @@ class Spares:
                 self._next_number = max(self._next_number, int(name[len(PREFIX) :], 16) + 1)
 
     def maintain(self) -> None:
-        """Collect finished jobs and prepare missing spares. After an error, wait for `retry`."""
+        """Collect finished jobs and prepare missing files. After an error, wait for `retry`."""
         self._collect(wait=False)
         while (
             self.error is None
@@ -88,11 +87,11 @@ class Spares:
             self.jobs.append(_SpareJob(job, yields_spare=True))
 
     def on_segment_finished(self, small_writes: bool) -> None:
-        """Decide from the last segment's writes whether new spares are filled with zeros."""
+        """Decide from the last segment's writes whether new files are filled with zeros."""
         self.fills_zeros = small_writes
 
     def take(self) -> Spare:
-        """Hand over the next spare. Call `reserve` first."""
+        """Hand over the next preallocated segment. Call `reserve` first."""
         return self.ready.popleft()
 
     def retry(self) -> None:
@@ -101,9 +100,9 @@ class Spares:
         self.maintain()
 
     def trim(self) -> None:
-        """Give space back: delete the spares beyond `keep`, and retry a failed removal of segments.
+        """Give space back: delete the files beyond `keep`, and retry a failed removal of segments.
 
-        The next cut would retry it too. But a cut needs new writes, which a full disk refuses.
+        The next removal would retry it too. But that needs new writes, which a full disk refuses.
         """
         self._collect(wait=False)
         if self._removal_has_failed:
@@ -115,7 +114,7 @@ class Spares:
             self.jobs.append(_SpareJob(job, yields_spare=False))
 
     def retire(self, segments: list[Segment]) -> None:
-        """Recycle or delete cut segments, taking over their handles (invariant 1)."""
+        """Recycle or delete removed segments, taking over their handles (invariant 1)."""
         for segment in segments:
             self._first_kept = segment.number + 1
             path = self._new_path() if self.expected() <= self._keep else ""
@@ -123,9 +122,9 @@ class Spares:
             self.jobs.append(_SpareJob(job, yields_spare=bool(path), removes_segment=True))
 
     def reserve(self, sizes: list[int]) -> None:
-        """Ensure that a spare of each size is ready, or raise NoSpaceError.
+        """Ensure that a file of each size is ready, or raise NoSpaceError.
 
-        Missing spares are allocated here but not zero-filled. Their fsyncs are slower, but the
+        Missing files are allocated here but not zero-filled. Their fsyncs are slower, but the
         caller's loop does not stall.
         """
         self.maintain()
@@ -146,7 +145,7 @@ class Spares:
             raise self._no_space(error) from error
 
     def close(self) -> None:
-        """Wait for all jobs and close the spares."""
+        """Wait for all jobs and close the preallocated segments."""
         self._collect(wait=True)
         while self.ready:
             _, handle = self.ready.popleft()
@@ -171,7 +170,7 @@ class Spares:
                     )
 
     def expected(self) -> int:
-        """Return the number of spares that are ready or on their way."""
+        """Return the number of preallocated segments that are ready or on their way."""
         return len(self.ready) + len([job for job in self.jobs if job.yields_spare])
 
     def _no_space(self, error: OSError) -> NoSpaceError:

@@ -1,11 +1,10 @@
 """The state that the WAL stores besides entries, and the format of the records that hold it.
 
-Old files of the WAL, its *segments*, are deleted, and with them the records that set the vote or
-the configuration. So each segment starts with a *head*, which repeats the whole state. Its random
-*salt* goes into the seed of its checksums, so old records in a reused file are invalid.
-`generation` names the database that the last snapshot brought.
+Old segments are deleted, and with them the records that set the vote or the configuration. So each
+segment's preamble repeats the whole state. `generation` names the database that the last snapshot
+brought.
 
-Segment head (record kind 1; in the header, index = the next entry's, term = the previous entry's):
+Segment preamble (kind 1; header: index = the next entry's, term = the previous entry's):
 
      0 u64 number             the segment's number, from 1
      8 u64 cluster_id
@@ -68,7 +67,7 @@ class LogState(NamedTuple):
 
 @dataclass(slots=True)
 class Segment:
-    """One file of the WAL. Its head is durable once the writer has finished `head_ticket`."""
+    """One file of the WAL. Its preamble is durable once the writer has finished `head_ticket`."""
 
     number: int
     first: int
@@ -77,7 +76,7 @@ class Segment:
     handle: int
     seed: int
     head_ticket: int | None = 0
-    """None until the head is submitted. A head from an earlier run precedes all tickets."""
+    """None until the preamble is submitted. One from an earlier run precedes all tickets."""
 
     @classmethod
     def in_folder(cls, folder: str, number: int, first: int, salt: int) -> Segment:
@@ -87,7 +86,7 @@ class Segment:
 
 
 class SegmentHead(NamedTuple):
-    """A decoded segment head; `next_index` and `last_term` come from the record's header."""
+    """A decoded segment preamble; `next_index` and `last_term` come from the record's header."""
 
     number: int
     salt: int

@@ -1,9 +1,6 @@
 """The implementation of `kvnode wal dump` and `kvnode wal verify`.
 
-The WAL is a series of files, its *segments*. Each record has the checksum of the one before it.
-After an fsync, the writer adds a *sync mark*: a record which proves that all before it is durable.
-A crash during a write may leave an incomplete record instead, a *torn tail*, which the next start
-removes. _core/wal/wal_records.pyx describes the fields that a dump shows.
+_core/wal/wal_records.pyx describes the fields that a dump shows.
 
 Both only read. Run them on a copy, or on the folder of a stopped node.
 """
@@ -74,7 +71,7 @@ def dump(
 ) -> int:
     """Write one line per record, including corrupt ones. Return the number of corrupt parts.
 
-    The output for a segment ends at a mark, at zeros, or at a corrupt header.
+    The output for a segment ends at a sync mark, at zeros, or at a corrupt header.
     `known_durable_index` is as for `verify`.
     """
     corrupted = 0
@@ -98,7 +95,7 @@ def dump(
 
 
 def records(disk: Disk, segment: Segment) -> Iterator[dict[str, Any]]:
-    """Yield the records of an open segment. The last is a mark, or an "end" with the reason."""
+    """Yield the records of an open segment. The last is a sync mark, or an "end" with a reason."""
     data = read_segment(disk, segment)
     offset = 0
     last_crc = None
