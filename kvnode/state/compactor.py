@@ -10,7 +10,7 @@ follow every min(P, 1 h). For example, with 24 h it compacts hourly to the revis
 Revision mode keeps N revisions. Every 5 min it compacts to the current revision minus N.
 
 Size mode is kvnode's own. Its schedule is periodic, with P = 10 min and a sample every 6 s. But the
-schedule only says what *may* be compacted, and state/history_size says what has to be.
+schedule only says what may be compacted, and state/history_size says what has to be.
 
 A member that is not the leader keeps sampling but never compacts. A refused compaction is retried
 at the next sample (periodic mode) or after 5 min (revision mode).

@@ -1,8 +1,8 @@
 """Decides how much history the compaction mode `size` keeps. This module does no I/O.
 
-*History* is the old versions of keys, and *live data* is the rest. The limit of the history is the
-configured size, or half of the room that live data leaves in the quota, whichever is less.
-With 256 MiB and a quota of 2 GiB, that is 256 MiB until live data passes 1.5 GiB.
+History is the old versions of keys, and live data is the rest. The limit of the history is the
+configured size, or half of the space that live data leaves in the quota, whichever is less. With
+256 MiB and a quota of 2 GiB, that is 256 MiB until live data passes 1.5 GiB.
 
 Invariants:
   1. Nothing is compacted while the history is within its limit.

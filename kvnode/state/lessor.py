@@ -6,12 +6,12 @@ just returns batches to propose. Its inputs are stored leases, lease events in a
 table of leases is `_core/lease/lease_clock`.
 
 Keep-alives are not in the log, so a new leader starts each lease again with its full TTL. With
-frequent elections, a long lease would never expire. A *checkpoint* prevents that: it writes the
+frequent elections, a long lease would never expire. A lease checkpoint prevents that: it writes the
 remaining time into the log, and the next leader starts from there. A checkpoint of 0 restores the
 full TTL.
 
-Lease time is monotonic time minus *pauses*, the periods in which keep-alives could not have
-arrived. A pause has one of two causes:
+A lease must not expire because its keep-alives could not arrive. So TTLs run in lease time, which
+stands still during a clock pause. Such a pause has one of two causes:
 
   - This process was stalled (SIGSTOP, a frozen machine). A process that stalls again and again is
     only slow, and reads keep-alives in between. So after STALLS_MAX stalls in a row, each counts as
@@ -19,9 +19,9 @@ arrived. A pause has one of two causes:
   - A gateway that carries keep-alives sent no heartbeat. After HEARTBEAT_AGE_US_MAX that gateway is
     ignored, because its clients have moved or gone.
 
-A *grace period* as long as the pause follows, at most GRACE_US, so that keep-alives waiting in
-sockets are read before anything expires. It does not count as lease time either. For example, a
-stall of 5 s delays every expiry by 6 s.
+A grace period follows each pause, so that keep-alives waiting in sockets are read before anything
+expires. It is as long as the pause, but at most GRACE_US, and does not count as lease time either.
+For example, a stall of 5 s delays every expiry by 6 s.
 
 Invariants:
   1. A revoke is proposed only when the lease's TTL has passed in lease time since its grant, its
@@ -118,7 +118,7 @@ class Lessor:
         self.index = 0  # the table includes the events up to this log index
         self.loaded = False
         self.expired = 0  # counts the revokes that were proposed
-        self._paused_us = 0  # the sum of all pauses
+        self._paused_us = 0  # the sum of all clock pauses
         self._paused_until = 0  # the end of the latest one
         self._ticked_at: int | None = None
         self._grace_until = 0  # the end of the grace period, in monotonic time
@@ -147,8 +147,8 @@ class Lessor:
         return self.time(now)
 
     def tick(self, now: int, heartbeats: Iterable[int] = ()) -> None:
-        """Detects pauses. Call it before `take_work`, with the last heartbeat of each gateway that
-        carries keep-alives."""
+        """Detects clock pauses. Call it before `take_work`, with the last heartbeat of each gateway
+        that carries keep-alives."""
         if self._ticked_at is None:
             self._ticked_at = self._paused_until = now  # no lease has used any time before
         gap_start, self._ticked_at = self._ticked_at, now

@@ -4,9 +4,9 @@ It holds what Raft's configuration does not: names, URLs, which learners are pro
 the ids of removed members, the format and the store ID. The applier stores the table in the
 database and applies each change. Consensus and the gateways read it.
 
-The *format* is the version of what members store and send. The *store ID* is a random number that
-tells this store from all others. The cluster ID can't do that, because it comes from flags.
-Applying must not use randomness, so the leader draws the ID, and a configuration change carries it.
+The store ID exists because the cluster ID comes from flags, and so can't tell one store from all
+others. Applying must not use randomness, so the leader draws the ID, and a configuration change
+carries it.
 
 Invariants:
   1. The same changes in the same order give the same bytes (net/members).
