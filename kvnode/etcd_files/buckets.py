@@ -1,4 +1,4 @@
-"""Converts between etcd's small buckets and the store's small trees.
+"""Converts between etcd's metadata buckets and the store's small trees.
 
 This covers all state except keys, leases and sessions, which `importer` and `exporter` convert.
 `small_buckets` exports from a store, and `fill_store` imports from a file.
@@ -83,7 +83,7 @@ def _u64(value: int) -> bytes:
 def small_buckets(
     txn: ReadTxn, initial_members: Iterable[Member]
 ) -> dict[bytes, dict[bytes, bytes]]:
-    """Returns the small buckets for an Exporter. `initial_members` are used if no members are
+    """Returns the metadata buckets for an Exporter. `initial_members` are used if no members are
     stored.
     """
     table = txn.get(TREE_META, b"members") or b""

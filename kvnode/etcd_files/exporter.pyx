@@ -1,12 +1,8 @@
 # distutils: language = c++
-"""Streams one snapshot of the database as an etcd database file.
+"""Streams one read snapshot of the database as an etcd database file.
 
-A *bucket* is one table of such a file. The *small buckets*, such as those of the members and the
-users, are built in memory by kvnode/etcd_files/buckets. The others are streamed from a read
-transaction. An export blocks, so a running node gives it a thread.
-
-A *record* is one version of a key: `main` is its revision, and `sub` its position in that revision.
-A *stamp* is a revision's time, author and message.
+buckets.py builds the metadata buckets in memory. The others are streamed from a read transaction.
+An export blocks, so a running node gives it a thread.
 
 Five buckets come from the store's trees:
 
@@ -140,7 +136,7 @@ cdef class Exporter:
 
     cdef ReadTxn txn
     cdef dict small  # bucket name -> {key: value}
-    cdef list pending  # unfinished buckets: (name, iterator over a small bucket's entries)
+    cdef list pending  # unfinished buckets: (name, iterator over a metadata bucket's entries)
     cdef void *cursor
     cdef int tree  # of the cursor
     cdef kv_slice previous  # the cursor's last key

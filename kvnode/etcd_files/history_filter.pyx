@@ -4,8 +4,8 @@ First show the filter all records in order (`scan_*`), and then ask which ones t
 put at revisions 5 and 8, it is kept from 8 on. If it was then deleted at 9, it is kept from 10 on,
 so none of its records remains.
 
-A *record* is one version of a key. It comes from a database file, or is an event in a *change file*
-of the backup archive (codec/changes). A *stamp* is a revision's time, author and message.
+A record comes from a database file, or is an event in a change file of the backup archive
+(codec/changes).
 
 Invariants:
 1. If a record is dropped, so are all older records of its key. So no deleted key comes back.

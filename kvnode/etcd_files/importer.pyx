@@ -4,9 +4,9 @@ kvnode/etcd_files/buckets imports the rest, such as users and alarms. See bolt_f
 exporter.pyx for the file's format.
 
 Records keep their revisions, versions and leases. Each key's index entry and each record's
-predecessor are derived from the order of the records. A record's *stamp*, which is its revision's
-time, author and message, is the one in its KeyValue, or else the one in the bucket of stamps.
-Its metadata is in a bucket too, or in the KeyValue if the record does not come from the file.
+predecessor are derived from the order of the records. A record's stamp is the one in its KeyValue,
+or else the one in the bucket of stamps. Its metadata is in a bucket too, or in the KeyValue if the
+record does not come from the file.
 
 Invariants:
 1. The same file yields the same store and the same state hash on every member.
@@ -287,8 +287,8 @@ cdef class Importer:
     def carry_time_over(self, WriteTxn txn not None, uint64_t revision, int64_t raised):
         """Gives the bumped revision the time of `revision`, the last one imported.
 
-        A restore may bump the revision to `raised`, which then has no record. The *intervals* are
-        the table by which a read finds the revision of a time (mvcc/revision_times).
+        A restore may bump the revision to `raised`, which then has no record. A read finds the
+        revision of a time by the clock intervals (mvcc/revision_times).
         """
         if revision != self.stamped_revision:  # it has no record, so its time is unknown
             intervals_add(&self.writer.intervals, revision, time_ms=0, compacted=0)

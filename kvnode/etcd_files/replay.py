@@ -2,10 +2,10 @@
 
 etcd's database lags behind its WAL, so an import of the database alone would lose the last writes.
 
-An etcd entry holds one request and the name of its user. A kvnode entry holds *groups*: requests
-that share a user. Each request becomes a group of the same user at the same index, so permissions,
-refusals and revisions match etcd's. A user's group belongs to a *session*, which numbers its
-writes. The replay opens one for all users, and takes the log index as that number.
+An etcd entry holds one request and the name of its user. A kvnode entry holds request groups
+(_core/state), each of one user. Each request becomes a group of the same user at the same index, so
+permissions, refusals and revisions match etcd's. A user's group needs a session and a sequence. The
+replay opens one session for all users, and takes the log index as the sequence.
 
 Invariant: the same entries applied to the same store always yield the same state.
 """

@@ -1,8 +1,8 @@
 """Reduces a backup archive's changes to those that make up the last state.
 
 A restore imports a snapshot, and then the later changes from a backup archive. If it keeps no
-history, it needs only the last of a million puts to one key. `HistoryFilter` first *scans* changes,
-to learn the newest revision of each key. It can then filter out the older ones.
+history, it needs only the last of a million puts to one key. `HistoryFilter` first scans the
+changes, to learn the newest revision of each key. It can then filter out the older ones.
 
 Only the last change tells which earlier ones are still needed. So the changes wait in a temporary
 file. Whenever that has doubled, the replaced ones are removed from it.

@@ -1,9 +1,9 @@
 # distutils: language = c++
 """Sorts more keys than fit into memory, with a temporary file. A key keeps only its newest value.
 
-It is an external merge sort. Rows collect in memory, and are appended to the file in *runs* of
-about RUN_BYTES. The last run never leaves memory. At the end, each run is sorted in place, and
-all are merged. For example, the runs (b=1, a=2) and (b=3) yield a=2 and b=3.
+It is an external merge sort. Rows collect in memory, and are appended to the file in runs of about
+RUN_BYTES. The last run never leaves memory. At the end, each run is sorted in place, and all are
+merged. For example, the runs (b=1, a=2) and (b=3) yield a=2 and b=3.
 
 Sorting a run before it is written would save a pass. But an import also needs each key's previous
 value while it adds rows. A KeyTable finds that by its offset, so no row may move before the end.
