@@ -1,10 +1,12 @@
 """Says whether a process of the node makes progress. Each caller of `silence` has its own limit.
 
-Each process has a record in the shared counters, in microseconds:
+Each process has a record in the shared counters, in microseconds. Its first field is the process
+heartbeat, which has nothing to do with Raft's heartbeats:
 
     HEARTBEAT  when its main loop last ran. A timer stores it, and the applier does in each turn.
     ACTIVITY   when the kernel was last seen to run it without a heartbeat (`observe`).
-    BLOCKED    for how long neither has been progress: it waits for a thread, or keeps crashing.
+    BLOCKED    for how long those two haven't counted, because it waits for a thread or keeps
+               crashing.
 
 The supervisor logs the silent processes, and withholds systemd's watchdog message. The gateways
 report them in /metrics and /livez. Nothing here kills a process: that is for the service manager.
@@ -43,7 +45,7 @@ Later = Callable[[float, Callable[[], None]], object]
 
 
 def read_process_activity(pid: int) -> Activity:
-    """Returns the activity of all threads of a process. It grows if /proc shows none.
+    """Returns the CPU and I/O progress of a process's threads. It grows if /proc shows none.
 
     The calling thread and those of libzmq are left out, because they also run in a hung process.
     """

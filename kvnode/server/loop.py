@@ -7,7 +7,7 @@ single put passes through two of these loops and every wake-up adds to its laten
 Invariants:
   1. A descriptor's callback runs at most once per turn.
   2. `at_end` callbacks run after the others, so a turn's output is sent as one batch.
-  3. A source whose `pending()` is true is served without waiting for its descriptor, because
+  3. An event source whose `pending()` is true is served without waiting for its descriptor, because
      ZeroMQ's descriptors are edge-triggered.
 """
 

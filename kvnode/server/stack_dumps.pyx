@@ -1,6 +1,6 @@
 """Makes a thread send its native and its Python stack to the supervisor, from a signal handler.
 
-The supervisor logs these *dumps*. The handlers are in stack_dumps.h.
+The supervisor logs these dumps. The handlers are in stack_dumps.h.
 
     a crash, such as SIGSEGV   the crashed thread sends a dump, and the process dies
     SIGQUIT                    all threads send a dump, and the process dies

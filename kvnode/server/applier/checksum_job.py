@@ -1,7 +1,7 @@
 """Adds checksums to the key index in the background, once the format in force allows them.
 
-The entries from before `upgrade finish` have none, and neither do those of a snapshot from etcd.
-_core/state/index_checksums has the steps. This job runs them between batches, with pauses, so
+The index entries from before `upgrade finish` have none, and neither do those of a snapshot from
+etcd. _core/state/index_checksums has the steps. This job runs them between batches, with pauses, so
 nothing ever waits for it to end.
 """
 

@@ -4,30 +4,29 @@ LMDB reuses free pages, but never shrinks its file. Only a compact copy gives th
 writes continue while it is made. For example, the copy has the state at index 1,000, and the
 database is at 1,500 when the copier ends. The copy then fetches the entries up to 1,500 from
 consensus, and applies them. The database reaches 1,600 meanwhile. Now writes wait while the copy
-gets those too, and then it replaces the database.
-
-All of that is one *build*, and its result is a new *generation* (storage/generation). *Garbage
-collection* (GC) deletes the records that a compaction has made obsolete.
+gets those too, and then it replaces the database, as its next generation (storage/generation).
 
 Invariants:
   1. Writes are slowed down so that the copy can catch up. Each byte written adds to a backlog
-     (state/backlog), each byte copied or caught up reduces it, and `blocks_writes` is true while it
-     is too high. Whether writes wait or not, the switch happens only at the same applied index.
-  2. During a build, the log is kept from the new generation's last flush.
-  3. An abandoned or interrupted build leaves the current generation unchanged.
+     (state/backlog), and each byte that is copied or replayed reduces it. `blocks_writes` is true
+     while the backlog is too high. Whether writes wait or not, the switch happens only at the same
+     applied index.
+  2. During a defragmentation, the Raft log is kept from the new generation's last flush.
+  3. An abandoned or interrupted defragmentation leaves the current generation unchanged.
   4. The copy starts after a flush, so it holds no garbage that was collected before the request.
   5. Catching up keeps pace with the copy's flushes.
-  6. A full disk ends the build, which frees the copy's space.
-  7. A build starts automatically only if the disk is nearly full and the copy at least halves the
-     file.
-  8. If the copy would not fit, the build first waits until GC has removed the compacted history.
-     Then it takes the space of the database that a snapshot has replaced (storage/verification).
+  6. A full disk ends the defragmentation, which frees the copy's space.
+  7. A defragmentation starts automatically only if the disk is nearly full and the copy at least
+     halves the file.
+  8. If the copy would not fit, the defragmentation first waits until GC has removed the compacted
+     history. Then it takes the space of the database that a snapshot has replaced
+     (storage/verification).
   9. The copy collects garbage as it catches up, but keeps every record that the current database
      still has.
 
-A build normally ends before the log has grown by much more than the size of the database. But
-that is no guarantee, because serving clients comes first. The applier lets a batch pass after half
-a second, or twice the time of the last batch, even while FINISHING. The backlog stays, and the
+A defragmentation normally ends before the log has grown by much more than the size of the database.
+But that is no guarantee, because serving clients comes first. The applier lets a batch pass after
+half a second, or twice the time of the last batch, even while FINISHING. The backlog stays, and the
 waits shrink the write window, so this member's gateways send less. Requests of several megabytes,
 or writes through other members, can still outrun a slow copy. The log then grows until they ease
 off.
@@ -62,7 +61,7 @@ COPY_BYTES_PER_SECOND = 100 * MIB
 COPY_BYTES_PER_SECOND_MIN = 16 * MIB  # a slower copier counts as this fast, so writes never stop
 BUDGET_BYTES = 16 * MIB
 POLL_SECONDS = 0.05
-RECLAIM_SECONDS = 10.0  # between automatic builds
+RECLAIM_SECONDS = 10.0  # between automatic defragmentations
 
 
 def retire(loop: Loop, retired: RetiredGeneration, then: Callable[[], None] = lambda: None) -> None:
@@ -112,7 +111,7 @@ class Defragmenter:
     fetching_to: int = 0  # the last index of the latest FETCH
     reclaim_at: float = 0.0
 
-    # True during a build. Every put asks, and attrgetter needs no Python call.
+    # True during a defragmentation. Every put asks, and attrgetter needs no Python call.
     wants_turn = property(attrgetter("builder"))
 
     def keep_from(self, flushed: int) -> int:
@@ -120,7 +119,7 @@ class Defragmenter:
         return flushed if self.builder is None else min(flushed, self.builder.keep_from)
 
     def charge(self, log_bytes: int) -> None:
-        """Records that entries were applied, which the running build has to apply too."""
+        """Records that entries were applied, which the running defragmentation has to apply too."""
         self.backlog.charge(log_bytes)
 
     def update_backlog(self) -> None:
@@ -137,7 +136,7 @@ class Defragmenter:
             self.phase = DefragPhase.CATCHING_UP
 
     def blocks_writes(self) -> bool:
-        """Returns whether writes must wait for the running build."""
+        """Returns whether writes must wait for the running defragmentation."""
         return self.phase is DefragPhase.FINISHING or self.backlog.is_due
 
     def request(self, done: Callable[[Code, bytes], None]) -> None:
@@ -222,8 +221,9 @@ class Defragmenter:
             return
         applied = self.copy.machine.applied_index
         target = self.state.machine.applied_index
-        # Polling estimates the disk's room, and that estimate still applies just after the switch.
-        # So it must already count the old file, or writes would be refused until the next one.
+        # Polling estimates the disk's free space, and that estimate still applies just after the
+        # switch. So it must already count the old file, or writes would be refused until the next
+        # one.
         old_bytes = self.state.machine.used_bytes()
         old_bytes += self.state.database.flusher.target.reusable_bytes()
         self.copy.database.flusher.on_retiring(old_bytes)
@@ -244,8 +244,8 @@ class Defragmenter:
     def _waits_for_flush(self, copy: StateWriter) -> bool:
         """Returns whether catching up has to pause for the flush of the copy's own memtable.
 
-        While CATCHING_UP, it keeps that flush's pace (storage/flush_pace), so the table has room
-        left. While FINISHING, clients are waiting, so it uses that room at full speed.
+        While CATCHING_UP, it keeps that flush's pace (storage/flush_pace), so the memtable has
+        space left. While FINISHING, clients are waiting, so it uses that space at full speed.
         """
         flusher = copy.database.flusher
         is_paced = self.phase is DefragPhase.CATCHING_UP
@@ -260,7 +260,7 @@ class Defragmenter:
             return
         entries = split_entries(payload)
         first_index, _, _ = entries[0]
-        # A FETCH may have been repeated, or may belong to an abandoned build.
+        # A FETCH may have been repeated, or may belong to an abandoned defragmentation.
         if first_index != self.copy.machine.applied_index + 1:
             return
         target = self.state.machine.applied_index
@@ -276,7 +276,7 @@ class Defragmenter:
         self.catch_up()
 
     def _try_write(self, change: Callable[[], object]) -> bool:
-        """Changes the copy. Returns False if the build has ended, or must repeat the change."""
+        """Changes the copy. Returns False if the defragmentation has ended, or must repeat it."""
         try:
             change()
         except FlushNeededError:
@@ -304,7 +304,7 @@ class Defragmenter:
         self._finish(Code.OK, "", next_phase=DefragPhase.RETIRING)
 
     def abandon(self, why: str, code: Code = Code.UNAVAILABLE) -> None:
-        """Cancels a running build. Requests that wait for a build to start keep waiting."""
+        """Cancels a running defragmentation. Requests that wait for one to start keep waiting."""
         if self.phase in (DefragPhase.IDLE, DefragPhase.WAITING_FOR_SPACE, DefragPhase.RETIRING):
             return
         if self.builder is not None:

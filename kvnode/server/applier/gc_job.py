@@ -1,8 +1,8 @@
 """Garbage collection (GC): deletes compacted records between batches, one step per turn.
 
 A compaction only declares old revisions unreadable. GC then deletes their records. That can
-be millions of them, and writes use the same thread. So it works in short transactions, the
-*steps*. A *pass* is all steps until nothing is left.
+be millions of them, and writes use the same thread. So each step is one short transaction, and a
+pass takes steps until nothing is left.
 
 Steps run whenever the applier is idle. Under a steady load it never is, and the database would
 grow until the quota is full. So each batch also adds to two backlogs (state/backlog), and a step
@@ -29,7 +29,8 @@ from kvnode.state.backlog import WorkBacklog
 from kvnode.storage.disk.files import DiskFullError
 
 RECORDS = 500
-# A scan steps over each deleted key until its table is flushed, so a longer pass ends with a flush.
+# A scan steps over each deleted key until its memtable is flushed, so a longer pass ends with a
+# flush.
 UNFLUSHED_STEPS_MAX = 20
 # Small writes wait for a step, so idle turns run shorter steps for BUSY_SECONDS after each one.
 BUSY_SECONDS = 0.05

@@ -1,13 +1,10 @@
 """The applier of a member in quarantine. It only waits for another member's snapshot.
 
-A member enters *quarantine* when its database is corrupt. It serves no client until that database
-has been replaced.
-
-Role: runs instead of `Applier` while the quarantine file exists (storage/quarantine). It opens no
-database and applies nothing. Its HELLO reports the quarantine, so consensus requests a snapshot
-from the leader (server/consensus/safeguards/integrity) and sends INSTALL once it has arrived.
-The snapshot replaces the corrupt database, this process exits, and the supervisor starts a normal
-applier.
+Role: runs instead of `Applier` while the quarantine file says that the database is corrupt
+(storage/quarantine). It opens no database and applies nothing. Its HELLO reports the quarantine, so
+consensus requests a snapshot from the leader (server/consensus/safeguards/integrity) and sends
+INSTALL once it has arrived. The snapshot replaces the corrupt database, this process exits, and the
+supervisor starts a normal applier.
 Owns: `member/state`.
 
 Invariants:

@@ -1,12 +1,9 @@
 """Runs the state machine on a database, and keeps the member table.
 
-Writes go to a *memtable* in memory, which a thread later *flushes* to LMDB. *Garbage collection*
-(GC) deletes the records that a compaction has made obsolete. Each write adds to the GC *backlog*,
-so that GC keeps up under a steady load (state/backlog).
-
-Role: applies entries, also those that don't fit into a memtable, and adds them to the GC backlog.
-The machine is replaced after a transaction has failed, and when the database is defragmented or
-replaced by a snapshot, so callers must not keep a reference to it.
+Role: applies entries to the memtable, or directly to LMDB if they don't fit into one. Each write
+adds to the GC backlog (state/backlog), so that GC keeps up under a steady load. Callers must not
+keep a reference to the machine. It is replaced after a transaction has failed, and when the
+database is defragmented or replaced by a snapshot.
 """
 
 from __future__ import annotations
@@ -79,8 +76,9 @@ class StateWriter:
     ) -> tuple[list[tuple[int, bytes]], bool]:
         """Applies entries in one transaction.
 
-        Returns the results per gateway incarnation (if `respond`), and whether the batch contained
-        a membership change. With `respond`, it also logs who changed users, members and history.
+        Returns the results for each gateway's process incarnation (if `respond`), and whether the
+        batch contained a membership change. With `respond`, it also logs who changed users, members
+        and history.
         """
         members = None
         changes = []
@@ -126,7 +124,7 @@ class StateWriter:
         """Runs one transaction, which applies the `log_bytes` of `batch`.
 
         How much an entry writes is known only while it runs: one delete may cover millions of
-        keys. If it outgrows the memtable, the tables are flushed first. If it outgrows an empty
+        keys. If it outgrows the memtable, the memtables are flushed first. If it outgrows an empty
         one too, it runs directly on the database. That takes memory for each key, so with little
         memory, a batch of several entries is divided instead.
         Errors: FlushNeededError and DiskFullError may be retried. Other DiskErrors are fatal.
@@ -139,8 +137,8 @@ class StateWriter:
         except DiskError:
             if not store.full:
                 raise
-            # The aborted transaction's keys stay in the table, and every later write would pass
-            # them. A flush replaces the table only if it has committed changes too.
+            # The aborted transaction's keys stay in the memtable, and every later write would pass
+            # them. A flush replaces the memtable only if it has committed changes too.
             if not store.tables[0].has_changes:
                 store.freeze()
             if flusher.unflushed_tables():
@@ -176,7 +174,7 @@ class StateWriter:
             raise
         hit("bypassed")
         metrics.MEMTABLE_BYPASSES.add()
-        # Only a flush lets the WAL be truncated, and an empty table is never flushed.
+        # Only a flush lets the WAL be truncated, and an empty memtable is never flushed.
         with store.begin_write() as txn:
             put_applied(txn, *applied_position(txn))
             txn.commit()

@@ -2,8 +2,8 @@
 
 A write in the Raft log waits for all writes before it, and so does a linearizable read. If a bulk
 load has put 2 MB into the log, and the applier manages 200 kB a second, the next put waits ten
-seconds. So a node keeps only about a tenth of a second of writes unanswered: the *write window*.
-The rest of the load waits in the gateway, where other clients can pass it.
+seconds. So a node keeps only about a tenth of a second of writes unanswered. That is the write
+window. The rest of the load waits in the gateway, where other clients can pass it.
 
 The rate is a moving average: the bytes of the recent batches, divided by their time. That time
 includes page faults, and the waits for flushes and other background work. It leaves out the network

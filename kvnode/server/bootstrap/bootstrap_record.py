@@ -2,7 +2,7 @@
 
 A pod with an empty volume can't tell a first installation from the loss of its data. If a majority
 of the pods lost their volumes, they would bootstrap a second, empty cluster. So a directory must
-*claim* an initial member here before it takes that member's ID, and only the first claim succeeds.
+acquire an initial member's ID here before it uses that ID, and only the first to ask gets it.
 
 The members create the ConfigMap themselves. It belongs to no release and to no volume, so it
 outlives an upgrade, a rollback, an uninstall and the loss of all volumes. Its data:

@@ -7,8 +7,8 @@ leader has every committed entry.
 
 Invariants:
   1. No file changes before the member's own cluster has committed the removal.
-  2. Storing the new identity is the commit point. It has no start until the old WAL is deleted, so
-     the next start finishes that deletion after a crash.
+  2. Storing the new identity is the commit point. Its list of starts stays empty until the old WAL
+     is deleted. So after a crash, the next start knows that it must finish the deletion.
   3. The old database is quarantined, so it stays until a verified snapshot has replaced it.
   4. A missing WAL is not a corrupt one, because its disk may only be unmounted.
 """

@@ -1,8 +1,7 @@
-"""Checks the small files of a member, and decides whether others can replace its database.
+"""Checks the metadata files of a member, and decides whether others can replace its database.
 
-The *small files* are those beside the WAL and the database, such as the identity. Each has a
-checksum. A corrupt database can be replaced by a leader's snapshot, but a member that is the only
-voter would wait for that forever.
+Each metadata file has a checksum. A corrupt database can be replaced by a leader's snapshot, but a
+member that is the only voter would wait for that forever.
 
 docs/internals/safeguards.md says what happens if each file is corrupt.
 """
@@ -38,7 +37,7 @@ _CHECKED = (
 
 
 def small_file_findings(layout: NodeLayout) -> Iterator[str]:
-    """Yields a sentence for each small file that is corrupt. Changes nothing."""
+    """Yields a sentence for each metadata file that is corrupt. Changes nothing."""
     try:
         read_identity_file(layout)
     except FileNotFoundError:

@@ -8,9 +8,9 @@ Invariants:
   2. The link changes only to a directory that has this member's WAL.
   3. Two nodes never use one WAL, even if a data directory was copied with its link.
   4. A given folder may be a mount point, so it is never renamed or replaced.
-  5. Nothing is written into a directory whose format is too new. The file `DATA/member/format` has
-     that number, from before the directory gets any data of that format. Without the file, the
-     format is the first.
+  5. Nothing is written into a directory whose format is too new. The file `DATA/member/format`
+     names the directory's format, and is written before any data of that format. A directory
+     without the file has the first format.
   6. No file gets another owner.
 """
 

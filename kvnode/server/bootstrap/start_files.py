@@ -1,4 +1,4 @@
-"""The small files that decide whether a data directory may start.
+"""The metadata files that decide whether a data directory may start.
 
 A member records the latest start of each other member, so that it recognizes a stale copy of that
 member's directory. A directory also records its own format, and whether the cluster has fenced it
@@ -34,7 +34,7 @@ class StartFiles:
         self.thread: Worker[None] | None = None
 
     def load(self) -> dict[int, int]:
-        """Return the last known incarnation of each member, or nothing if the file is corrupt."""
+        """Return the last known member incarnations, or nothing if the file is corrupt."""
         numbers = read_numbers(self.path)
         return dict(zip(numbers[::2], numbers[1::2], strict=False))
 

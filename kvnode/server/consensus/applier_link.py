@@ -2,18 +2,17 @@
 
 The applier is another process, and executes the committed entries. It may get an entry early, so
 that the transfer overlaps with the fsync of the WAL. A new leader may still replace such an entry.
-A *Ready* is one batch of Raft's output.
 
     a Ready's entries are being fsynced          -> `offer` may send them before they commit
     entries commit, or a turn ends               -> `feed()` sends the rest and the commit index
     an applier connects or installs a snapshot   -> `resume_after`
 
-Small entries are *deferred*: they wait for the next commit, so that one frame carries both. A large
-entry is sent at once, together with the deferred ones.
+Small entries are coalesced with the next commit: they wait in `deferred`, so that one frame carries
+both. A large entry is sent at once, together with those that wait.
 
-Entries are sent while less than `queued_bytes_max` bytes are queued on the link, and less than
-`unapplied_max` wait in the applier, as they do while its memtables are full. Otherwise they are
-read from the log later, whether they are durable or not.
+Sending pauses once `queued_bytes_max` bytes are queued on the link, or `unapplied_max` wait in the
+applier. The latter happens while its memtables are full. The entries that were not sent are read
+from the log later, whether they are durable or not.
 
 Invariants:
  A1 Entries are sent in order without gaps. An index is sent again only if its entry was replaced or
@@ -148,7 +147,7 @@ class ApplierLink:
             # Whether they are exactly what the applier lacks. Otherwise the log is read instead.
             is_tail = deferred[0].index == self.sent_index + 1 and deferred[-1].index == end
             if is_tail and committed <= self.sent_index:
-                end = self.sent_index  # they stay deferred
+                end = self.sent_index  # they go on waiting for a commit
             else:
                 self.deferred = []
                 if is_tail and self._has_space():

@@ -1,7 +1,6 @@
 """The steps that every log entry takes through consensus, on leaders and on followers.
 
-A *Ready* is the work that Raft hands back: what to write, to send and to apply. The steps are the
-same for single writes and for large batches:
+The steps are the same for single writes and for large batches:
 
   1. `propose` merges the waiting proposals into one Raft entry. A follower calls `forward`.
   2. `handle` sends the messages of Raft's Ready, and `write` appends its entries to the WAL.
@@ -10,8 +9,8 @@ same for single writes and for large batches:
 
 The caller handles the rare parts of a Ready: roles, reads and snapshots.
 
-Each member has an urgent and a bulk connection. All APPENDs use the bulk one. Otherwise an empty
-APPEND could overtake the entries before it, and the follower would refuse it.
+Each member has a control and a bulk connection (net/peers). All APPENDs use the bulk one. Otherwise
+an empty APPEND could overtake the entries before it, and the follower would refuse it.
 
 Invariants:
   1. The commit index is in shared memory before any message of a Ready is sent, because that
@@ -51,7 +50,7 @@ class EntryPath:
     """Moves entries between Raft, the WAL, the applier and the other members.
 
     `send_to(member, payload, urgent)` sends an encoded message, and returns False if it is dropped.
-    `wall_us()` is the clock that a leader stamps its entries with.
+    `wall_us()` is the clock from which a leader sets the time of its entries.
     """
 
     def __init__(

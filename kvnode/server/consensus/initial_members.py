@@ -1,8 +1,8 @@
 """The member table that a member starts with, before its applier has sent the stored one.
 
-The *initial members* are the members in --initial-cluster. Each writes entry 1 of its log by
-itself, before it has heard from the others. Raft assumes that entries with the same index and term
-are equal, so that entry may hold only what all initial members know.
+Each initial member (--initial-cluster) writes entry 1 of its log by itself, before it has heard
+from the others. Raft assumes that entries with the same index and term are equal, so that entry may
+hold only what all initial members know.
 """
 
 from kvnode import __version__

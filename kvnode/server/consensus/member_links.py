@@ -116,7 +116,7 @@ class MemberLinks:
     def on_new_route(self, frame: ReceivedFrame) -> None:
         """Report a member that has dialed again. Its responses may have been lost before.
 
-        A *route* is ZeroMQ's ID of an incoming connection. So an unknown route shows that the
+        `route` is ZeroMQ's routing ID of an incoming connection. So an unknown one shows that the
         member has a new connection to this one.
         """
         if len(self.routes) >= ROUTES_MAX:

@@ -1,7 +1,7 @@
 """Requests that wait to become an entry of the Raft log.
 
-A *proposal* is a batch of encoded requests. The leader merges the waiting proposals into one entry,
-so that they share one fsync and one message to each follower.
+The leader merges the waiting proposals into one entry, so that they share one fsync and one message
+to each follower.
 
 Proposals are kept in order of arrival. Each has an origin and a batch (codec/envelope). The origin
 is a gateway's `Peer`, REMOTE, or None for consensus itself.

@@ -1,8 +1,9 @@
 """Startup of the consensus process: wait for the applier, then open the WAL.
 
-The applier's first frame, HELLO, has the index that the database has applied. A WAL that ends
-before it has lost durable entries, which could otherwise pass for a write that a crash has
-interrupted. Frames that arrive earlier are queued and passed to `Consensus` in order.
+The applier's first frame, HELLO, has the index that the database has applied. If the WAL ends
+before that index, it has lost durable entries. Without the index, that loss could look like a write
+that a crash has interrupted. Frames that arrive before HELLO are queued and passed to `Consensus`
+in order.
 
 A QUARANTINED applier has a corrupt database, so the index that it reports may be too low.
 """

@@ -1,9 +1,9 @@
 """Decides whether a newer format may be put in force, for `kvnode upgrade finish`.
 
-A *format* is the version of what members store and send. After an upgrade, they all keep writing
-the old one, which is *in force*, so a downgrade is still possible. The new format may be put in
-force only if every member can read it. The member table can't tell, because a member may have been
-downgraded since it last reported. So the leader asks all members, in two rounds:
+After an upgrade, the old format stays in force: all members keep writing it, so a downgrade is
+still possible. The new format may be put in force only if every member can read it. The member
+table can't tell, because a member may have been downgraded since it last reported. So the leader
+asks all members, in two rounds:
 
     check     Each member responds. The header of its frame has the newest format that it reads.
     record    Each member writes the new format into its data directory, and responds. From then on

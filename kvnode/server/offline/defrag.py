@@ -53,7 +53,7 @@ def defragment(data_dir: str) -> tuple[int, int]:
 
 
 def _make_room(paths: NodeLayout, size: int) -> None:
-    """Gives up the reserve file and spare segments if the copy needs it. Errors: DiskFullError."""
+    """Gives up the reserve file and unused segments if the copy needs it. Errors: DiskFullError."""
     root = Path(paths.state)
     purpose = "a defragmented copy of the database"
     try:

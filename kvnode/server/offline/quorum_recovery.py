@@ -1,7 +1,7 @@
 """Recovers from a permanent loss of quorum, by making one survivor the only member.
 
 --force-new-cluster does that to the member that starts. `kvnode recover` first compares the
-directories of several stopped members. It *fences off* all but the best, so that they never start
+directories of several stopped members. It fences off all but the best, so that they never start
 again.
 
 The survivors cannot know which writes were lost: an entry was acknowledged once a majority had it,
@@ -106,8 +106,8 @@ class Survivor(NamedTuple):
     def is_stale_copy(self, others: Iterable[Survivor]) -> bool:
         """Returns whether it was fenced off as one, or lacks a start that one of the others knows.
 
-        A *stale copy* is a directory whose original has run since it was copied. It may lack
-        entries that the member has acknowledged.
+        A stale copy (server/consensus/safeguards) may lack entries that the member has
+        acknowledged.
         """
         if self.fenced:
             return True

@@ -1,7 +1,7 @@
 """Copies bytes in both directions between libzmq's socket and a member's TLS connection.
 
 ZeroMQ has no TLS. So consensus talks to the relay process over Unix sockets, and the relay joins
-each of them to a TLS connection by a *pipe*.
+each of them to a TLS connection by a `Pipe`.
 
 Invariants:
   1. When one end closes, the earlier bytes are delivered and the other end is closed.

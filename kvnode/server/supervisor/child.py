@@ -1,8 +1,12 @@
 """A process that the supervisor keeps running, and the history of its failures.
 
-Three counts serve three decisions. Frequent *deaths* of consensus or the applier stop the node.
-Repeated *faults* of the applier may get its database replaced. *Crashes* in a row lengthen the
-pause before a restart, for a process that unauthenticated clients can reach or whose disk is full.
+It counts failures in three ways, each for one decision:
+
+  - `deaths`: if consensus or the applier fails too often in a short time, the node stops.
+  - `faults`: an applier fault is a death by a signal that suggests a corrupt database. After
+    several, the database may be replaced.
+  - Crashes in a row lengthen the pause before a restart. That applies to a process that
+    unauthenticated clients can reach, or whose disk is full.
 """
 
 import os

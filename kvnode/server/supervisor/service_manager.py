@@ -1,8 +1,8 @@
 """systemd's notify protocol, sd_notify(3), through which the supervisor reports its state.
 
 Each message is one datagram to the socket in NOTIFY_SOCKET. Without that variable, nothing is sent.
-With WatchdogSec=, the service manager also expects heartbeats, and kills a node that sends none.
-During the start, the node extends TimeoutStartSec= instead.
+With WatchdogSec=, the service manager also expects regular messages, and kills a node that sends
+none. During the start, the node extends TimeoutStartSec= instead.
 """
 
 import logging

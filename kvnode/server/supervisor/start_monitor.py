@@ -1,9 +1,9 @@
 """Finds a start that makes no progress, so that the node can exit and be started again.
 
-A healthy start can take any time, and a process that still opens its files sends no heartbeats. So
-no health check can tell that it hangs, and the supervisor judges the start. Such a process's
-progress is that the kernel has run one of its threads. A slow disk wakes it after each block, and a
-hung disk does not. An endless loop would count as progress too.
+A healthy start can take any time, and a process that still opens its files stores no process
+heartbeat. So no health check can tell that it hangs, and the supervisor judges the start. A
+starting process makes progress as long as the kernel runs one of its threads. A slow disk wakes it
+after each block, and a hung disk does not. An endless loop would count as progress too.
 
 Invariants:
   1. Time is counted in checks. So a pause of the whole machine counts as one check.

@@ -1,13 +1,9 @@
 """Receives snapshots from the leader, and has the applier install them.
 
-A snapshot is a copy of the leader's database. A member needs one if the leader's log no longer has
-the entries that it lacks. It also needs one in *quarantine*, when its own database is corrupt.
-
 Raft sees only a SNAPSHOT message with the index and the term. The file arrives before it, in chunks
-(`snapshot_transfer`), and is *claimed* for that message so that no other transfer replaces it. If
-Raft accepts the message, its next batch of output, a *Ready*, has a record for the WAL. The
-database is replaced only once that record is durable. Otherwise a crash could leave a database that
-is ahead of its log.
+(`snapshot_transfer`), and is pinned for that message so that no other transfer replaces it. If Raft
+accepts the message, its next Ready has a record for the WAL. The database is replaced only once
+that record is durable. Otherwise a crash could leave a database that is ahead of its log.
 
     chunks -> COMPLETE -> the SNAPSHOT message (`try_pin`) -> Ready.snapshot (`save`) ->
     its record is durable (`on_durable`) -> INSTALL to the applier -> INSTALLED
@@ -214,12 +210,12 @@ class IncomingSnapshots:
             self.send_acks(acks)
 
     def send_acks(self, acks: list[AddressedAck]) -> None:
-        """Send CHUNK_ACK frames. If one is lost, the sender probes again."""
+        """Send CHUNK_ACK frames. If one is lost, the sender asks for the offset again."""
         for member, ack in acks:
             self.members.send(member, PeerFrame.CHUNK_ACK, ack.encode(), urgent=True)
 
     def try_pin(self, message: Message) -> bool:
-        """Claim the file for a SNAPSHOT message. Return whether Raft may handle the message."""
+        """Pin the file for a SNAPSHOT message. Return whether Raft may handle the message."""
         snapshot = message.snapshot
         receiver = self.receiver
         if snapshot is None or receiver is None or self.pinned is not None:
@@ -239,7 +235,7 @@ class IncomingSnapshots:
             self.on_declined()
 
     def on_declined(self) -> None:
-        """Handle a claimed file that Raft has declined.
+        """Handle a pinned file that Raft has declined.
 
         If the log is complete and only the state is corrupt, the file replaces just the state.
         Otherwise the message may be from a deposed leader, and the file is kept until the applied

@@ -1,9 +1,8 @@
 """Sends snapshots to members that lag or need a repair.
 
-A snapshot is a file with a copy of the leader's database, which the applier creates. Raft asks for
-one when the log no longer has the entries that a member lacks. A member in *quarantine* needs one
-to replace its corrupt database. That one must reach the index that the member had applied, its
-*floor*, so that its clients never see the revision go back.
+The applier creates the file. For a member in quarantine, the file must reach a minimum index
+(`floors`): the one that the member had applied. Otherwise that member's clients could see the
+revision go back.
 
 Raft's own message has no data, and follows the file. The transfer protocol is in
 `snapshot_transfer`.
@@ -15,7 +14,8 @@ Invariants:
   1. Each request to `want` is reported to Raft once, unless this member loses leadership.
   2. While a file is created or sent, the log is kept from its index on, within `log_retention`'s
      limit.
-  3. No file is created or sent while this member's state is in doubt, and none from before is kept.
+  3. No file is created or sent while this member's state may be corrupt, and none from before is
+     kept.
 """
 
 import logging

@@ -1,20 +1,20 @@
 """The protocol for transferring a snapshot file, without network, disk or clock.
 
-The sender starts with a probe (a CHUNK without data), and the response reports how many bytes the
-receiver already has. The same probe resumes a transfer after a loss or a restart. It travels after
-the earlier chunks, and starts a new round. Only a response of that round shows what was lost, so a
-slow link causes no chunk to be sent twice.
+The sender starts with an *offset query*, a CHUNK without data. The response says how many bytes the
+receiver already has. The same query resumes a transfer after a loss or a restart. It travels after
+the earlier chunks, and starts a new numbered round of the transfer. Only a response of that round
+shows what was lost, so a slow link causes no chunk to be sent twice.
 
-The sender probes, and then sends with at most `chunks_max` chunks unacknowledged, until the outcome
-is COMPLETE. It is FAILED if the receiver is silent, makes no progress, or declines the file.
-The receiver finds out what is on disk, receives the rest, and checks the file.
+The sender then keeps at most `chunks_max` chunks unacknowledged, until the outcome is COMPLETE. The
+outcome is FAILED if the receiver is silent, makes no progress, or declines the file. The receiver
+finds out what is on disk, receives the rest, and checks the file.
 
 Invariants
  1. A chunk is written only if it continues the file and its CRC is right.
  2. COMPLETE is sent only after the file is complete, verified and durable.
  3. One file is received at a time. A newer file replaces it at once. Any other file replaces it
     only after STALE_SECONDS without a chunk.
- 4. A claimed file, which Raft knows about, is not replaced until `release` or `unpin`.
+ 4. A pinned file, which Raft knows about, is not replaced until `release` or `unpin`.
 
 Messages may be lost, repeated or reordered. `now` is monotonic time in seconds.
 """
@@ -29,7 +29,7 @@ from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_MAX
 from kvnode.net.peers.peer_frames import Chunk, ChunkAck, ChunkState
 from kvnode.storage.snapshot.file_format import SnapshotID
 
-RETRY_SECONDS = 1.0  # a probe follows chunks that are unacknowledged for this long
+RETRY_SECONDS = 1.0  # an offset query follows chunks that are unacknowledged for this long
 SILENCE_SECONDS = 20.0  # the timeout without any response
 STUCK_SECONDS = 120.0  # the timeout with responses but no progress
 STALE_SECONDS = 10.0
@@ -95,7 +95,7 @@ class ChunkSender:
                 self._sent_at = now
 
     def tick(self, now: float) -> None:
-        """Check the timeouts, and either fail or probe again."""
+        """Check the timeouts, and either fail or ask for the offset again."""
         if self.outcome != TransferOutcome.RUNNING:
             return
         awaits_ack = self._offset > self.received or self.received == self.name.size
@@ -106,7 +106,7 @@ class ChunkSender:
             self._round += 1
 
     def take(self, now: float) -> Chunk | None:
-        """Return the next chunk or probe to send, or None if there is none now."""
+        """Return the next chunk or offset query to send, or None if there is none now."""
         if self.outcome != TransferOutcome.RUNNING:
             return None
         index, term, file, size = self.name
@@ -202,7 +202,7 @@ class ChunkReceiver:
         self.name = None
 
     def on_chunk(self, sender: int, chunk: Chunk, now: float) -> list[AddressedAck]:
-        """Handle a chunk or a probe."""
+        """Handle a chunk or an offset query."""
         name = SnapshotID(chunk.index, chunk.term, chunk.file, chunk.size)
         if name != self.name:
             if not self._may_replace(name, now):
@@ -288,7 +288,7 @@ class ChunkReceiver:
         return self._ack()
 
     def on_broken(self, name: SnapshotID) -> list[AddressedAck]:
-        """Forget a file that was corrupt or could not be written. The sender will probe again."""
+        """Forget a file that was corrupt or could not be written. The sender will ask again."""
         if name == self.name:
             self.release()
         return []

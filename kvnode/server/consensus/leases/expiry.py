@@ -1,12 +1,12 @@
 """Tracks lease expiry on the leader.
 
-The leader holds the lessor's table, answers lease requests, and proposes revocations and lease
-checkpoints. The applier reports how each batch changed the leases (server/applier/applier).
-Other members forward their requests (`routing`).
+The leader holds the lease table, answers lease requests, and proposes revocations and lease
+checkpoints. The applier reports how each batch changed the leases (server/applier/applier). Other
+members forward their requests (`routing`).
 
-The *table* has each lease's expiry time, and exists only in memory (state/lessor). A *checkpoint*
-puts the remaining times into the Raft log, so that the next leader does not start each lease
-afresh. A *quorum round* is a round of heartbeats that confirms the leadership, as for a
+The lease table has each lease's expiry time, and exists only in memory (state/lessor). A lease
+checkpoint puts the remaining times into the Raft log, so that the next leader does not start each
+lease afresh. Before it answers, the leader confirms its leadership with a heartbeat round, as for a
 linearizable read. Without it, a deposed leader could promise time for a lease that its successor
 lets expire.
 
@@ -17,10 +17,10 @@ for a moment when several leases are due, to count their keys.
 
 Invariants:
   1. A request is answered from a table that contains every change acknowledged before the request's
-     quorum round started. A sole voter needs no round, once it has applied all that a former voter
-     may have acknowledged. The table is complete when the last LEASES frame has the index in the
-     applier's shared counter, because the applier stores that counter before it sends results. The
-     frame may arrive after them, or be lost with its applier.
+     heartbeat round started. A sole voter needs no round, once it has applied all that a former
+     voter may have acknowledged. The table is complete when the last LEASES frame has the index in
+     the applier's shared counter, because the applier stores that counter before it sends results.
+     The frame may arrive after them, or be lost with its applier.
   2. Keep-alives that have arrived count before any lease expires. `on_tick` renews them first, for
      as long as they wait for their round or for a busy applier.
   3. Lease events arrive in apply order and without gaps from the table's index on. They use one
@@ -160,7 +160,7 @@ class LeaseKeeper:
         self.requests.keep(lambda request: request.origin is not peer)
 
     def on_round(self, context: int, index: int) -> None:
-        """Finish a quorum round. Its requests then wait until the table has reached `index`."""
+        """Finish a heartbeat round. Its requests then wait until the table has reached `index`."""
         for request in self.requests.open:
             if request.round == context and request.read_index is None:
                 request.read_index = index
@@ -298,7 +298,7 @@ class LeaseKeeper:
         return max(applied, reported) if reported >= self.counters.get(LEASES) else reported
 
     def end_turn(self) -> None:
-        """Start a quorum round for new requests, and answer those whose round is done."""
+        """Start a heartbeat round for new requests, and answer those whose round is done."""
         self._update_table()
         if not self.lessor.loaded:
             self.requests.forward(self.loop.clock_us() / 1e6)

@@ -46,7 +46,7 @@ class LeaseRequest:
     query: LeaseQuery
     number: int = 0  # assigned by the member that forwards it
     deadline: float = inf  # for forwarding it
-    round: int | None = None  # its quorum round, once that has started
+    round: int | None = None  # its heartbeat round, once that has started
     read_index: int | None = None  # the round's result, which the lease table must reach
     waits_for_checkpoint: bool = False
     is_forwarded: bool = False  # since its gateway last sent it

@@ -1,8 +1,7 @@
 """Publishes this member's attributes: requests a change that puts them into the member table.
 
 The attributes are its name, its client URLs, its version, the newest format that it can read, and
-its *incarnation*, which identifies this start of the data directory
-(safeguards/stale_copy_detector).
+its member incarnation (consensus/safeguards).
 """
 
 from kvnode import __version__
@@ -42,8 +41,8 @@ class AttributePublisher:
             return
         config = context.config
         client_urls = tuple(sorted(config.advertise_client_urls))
-        # Incarnations let the other members detect a stale copy. A single member has no others, so
-        # a start alone is no reason for a change.
+        # Member incarnations let the other members detect a stale copy. A single member has no
+        # others, so a start alone is no reason for a change.
         own = row._replace(
             name=config.name,
             client_urls=client_urls,

@@ -5,8 +5,8 @@
     (safeguards/stale_copy_detector).
   - Its version of kvnode is too old for the cluster's format.
 
-In the first two cases it also *fences off* the directory: it leaves a note there that makes all
-later starts fail.
+In the first two cases it also fences off the directory (consensus/safeguards), so it can't start
+again.
 """
 
 import logging
@@ -79,7 +79,7 @@ class ExclusionHandler:
     def on_rejected(self, status: int, frame: ReceivedFrame) -> None:
         """Stop, because another member reports that this one can't be part of the cluster."""
         # A real refusal returns on the connection that this member opened. Only frames on incoming
-        # connections have a route.
+        # connections have a routing ID.
         if frame.route:
             raise PeerError("it refuses a frame that this member has not sent")
         # The sender may be a removed member, which must not be trusted. If it is a current one, it

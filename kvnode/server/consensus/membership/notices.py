@@ -3,7 +3,7 @@
 A change takes effect on the leader first, and the member that it concerns learns of it later. By
 then it would be too late: a removed member can't find out what has become of the writes that it has
 forwarded, and a promoted learner has refused the first requests. So the leader sends that member a
-*notice* before it proposes the change:
+membership-change notice before it proposes the change:
 
     leader --CHANGE_NOTICE--> the member's consensus --> each of its gateways, which prepares
     leader <-CHANGE_PREPARED- the member's consensus <-- (server/gateway/member/change_preparation)

@@ -1,7 +1,7 @@
 """The leader's side of a membership change: checks it, proposes it, and responds once it applies.
 
-The *member table* (state/members) has a *row* for each member, with its name, URLs and role.
-Pass one request at a time, because each is checked against a table with all earlier changes.
+The member table (state/members) has a row for each member, with its name, URLs and role. Pass one
+request at a time, because each is checked against a table with all earlier changes.
 
 Invariants:
   1. A new member starts as a learner and so can't endanger the quorum, unless --auto-promote is
@@ -336,5 +336,5 @@ class MemberChangeProposer:
             log.debug(f"a membership change has to wait: {error}")
             return None
         self.in_log[index] = request
-        self.loop.turn_within(0)  # a sole voter's open lease requests now need a quorum round
+        self.loop.turn_within(0)  # a sole voter's open lease requests now need a heartbeat round
         return Code.OK

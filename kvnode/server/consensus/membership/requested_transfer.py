@@ -1,8 +1,8 @@
-"""Serves MoveLeader, a client's request to transfer leadership to one member, the *target*.
+"""Serves MoveLeader, a client's request to transfer leadership to one member, the transferee.
 
-Raft accepts no writes during a transfer, and first brings the target up to date. If that needs a
-snapshot, all clients would wait for it. So the leader goes on serving until the target is healthy
-(`member_health`), and starts the transfer only then. It tries once for each request.
+Raft accepts no writes during a transfer, and first brings the transferee up to date. If that needs
+a snapshot, all clients would wait for it. So the leader goes on serving until the transferee is
+healthy (`member_health`), and starts the transfer only then. It tries once for each request.
 """
 
 import logging
@@ -45,7 +45,7 @@ class RequestedTransfer:
         self.fails_at = 0.0
 
     def accept(self, request: MemberRequest) -> None:
-        """Answer or hold a request. It replaces one that still waits for its target."""
+        """Answer or hold a request. It replaces one that still waits for its transferee."""
         if self._answer_at_once(request):
             return
         if self.has_started:

@@ -181,8 +181,8 @@ class MemberRequests:
     def waits_for_transfer(self, request: MemberRequest) -> bool:
         """Make a leader hand over before it is removed. Return True while that is under way.
 
-        It is then removed like any follower, with a notice. The request waits on the member of its
-        gateway, because only that may pass it on afterwards (invariant 3).
+        It is then removed like any follower, with a membership-change notice. The request waits on
+        the member of its gateway, because only that may pass it on afterwards (invariant 3).
         """
         node = self.node
         if not (node.leader and request.removes(node.leader) and self.proposer.may_wait(request)):

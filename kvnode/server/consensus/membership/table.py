@@ -1,8 +1,8 @@
 """Holds the member table that the applier has last sent, and connects to the members in it.
 
-Two records list the members. Raft's *configuration* has only their ids and who votes, and changes
-when an entry commits. The *member table* (state/members) adds names, URLs and the removed ids. The
-applier sends it after it has applied the same entry, so the table may lag.
+The members are listed in two places. Raft's configuration has only their ids and who votes, and
+changes when an entry commits. The member table (state/members) adds names, URLs and the removed
+ids. The applier sends it after it has applied the same entry, so the table may lag.
 """
 
 import logging

@@ -1,16 +1,17 @@
 """Monitors the WAL's disk for stalled writes, and all members' disks for lack of space.
 
-The applier reports on the database's disk (storage/flusher). The gateways refuse new writes by the
-shared counters. docs/internals/disk-space.md has the rules.
+The applier reports on the database's disk (storage/flusher). The shared counters tell the gateways
+when to refuse new writes. docs/internals/disk-space.md has the rules.
 
 The level of disk pressure says which writes are refused: HIGH still allows those that free space,
-and CRITICAL allows none. The WAL consists of preallocated files, the *segments*. So it may have
-*room* left in them when the disk has no *free* space.
+and CRITICAL allows none. The WAL's segments are preallocated, so it may have space left in them
+when the disk has no free space.
 
 Invariants:
   1. Writes are refused on a member whose disk is full, and on all members once the voters that
      have space can't form a quorum. So a quorum can always delete and compact.
-  2. A follower whose WAL has no room drops new entries, as a network might, and keeps running.
+  2. A follower whose WAL has no space left drops new entries, as a network might, and keeps
+     running.
   3. Such a follower gets a snapshot instead, as soon as the leader's database fits on its disk.
      The WAL can't help it, because the deletes that free space come after the puts that don't fit.
 """
@@ -147,12 +148,12 @@ class DiskMonitor:
         return self.members.seen_within(member, ABSENT_SECONDS)
 
     def retry_spares(self) -> None:
-        """Resume preparing spare segments once a full disk has space again."""
+        """Resume preallocating segments once a full disk has space again."""
         if not self.space.low():
             self.wal.spares.retry()
 
     def try_reserve(self, size: int) -> bool:
-        """Reserve room in a follower's WAL for this much data. Return False if there is none."""
+        """Reserve space in a follower's WAL for this much data. Return False if there is none."""
         if not size:
             return True
         self.needed_bytes = size + self.wal.segment_bytes // ELECTIONS_PART

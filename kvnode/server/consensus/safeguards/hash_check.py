@@ -1,7 +1,7 @@
 """Compares the members' state hashes to find those that differ from the majority.
 
-A *state hash* covers the changes that a member has applied up to an index. All members apply the
-same entries, so a different hash shows corruption or a bug.
+A state hash covers the changes that a member has applied up to an index. All members apply the same
+entries, so a different hash shows corruption or a bug.
 
 The state hash is rolling, so two members that differ at one index differ at all later ones. Each
 member reports its state hashes by index. `integrity` collects them on the leader.

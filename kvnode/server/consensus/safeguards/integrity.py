@@ -1,8 +1,8 @@
 """Detects members whose state differs from the cluster's, then quarantines and repairs them.
 
-Raft keeps the logs equal, but a bad disk or a bug can still change one member's database. A *state
-hash* covers the changes that a member has applied up to an index, so it must be the same on all. A
-member in *quarantine* serves no client until the leader's snapshot has replaced its database.
+Raft keeps the logs equal, but a bad disk or a bug can still change one member's database. All
+members apply the same entries, so their state hashes must be equal at each index. A member that
+differs serves no client until the leader's snapshot has replaced its database.
 
 About once a second, each member gets its state hashes, by index, from its applier and reports them
 to the others. The leader compares them (`hash_check`). A member is quarantined if it differs from
@@ -16,9 +16,9 @@ is on the path of a request, and a single member collects no hashes.
     snapshot -> INSTALL -> HELLO from a normal applier -> REPORT -> alarm cleared
 
 A snapshot carries its sender's corruption, so a member reports no hashes until its database is
-*verified* (storage/verification). It compares its own with the others' reports meanwhile. While no
-leader can repair a corrupt member, its quarantine is *pending*: it refuses clients and sends no
-snapshots, but replicates and votes. So a corrupt majority can still elect the intact member.
+verified (storage/verification). It compares its own with the others' reports meanwhile. While no
+leader can repair a corrupt member, that member stays in pending quarantine, where it still votes.
+So a corrupt majority can still elect the intact member.
 
 With a single voter, or if voters differ without a majority, the right state is unknown. CORRUPT is
 then raised for the whole cluster, as in etcd, and requests are refused until an operator disarms

@@ -1,9 +1,9 @@
-"""Tells the leader whether a member can do its work. Such a member is *healthy*.
+"""Tells the leader whether a member is healthy, and if not, what keeps it from its work.
 
 A member that responds may still be of no use to a quorum, or as the next leader. So removals,
-promotions and the choice of a successor ask `MemberHealth.problems`. The evidence arrives anyway:
-Raft's responses, DISK_FULL (`disk_monitor`), and the report that a member sends each second once
-its applier has answered (`integrity`).
+promotions and the choice of a successor ask `MemberHealth.problems`. That needs no extra messages.
+The evidence is Raft's responses, DISK_FULL (`disk_monitor`), and the report that a member sends
+each second once its applier has answered (`integrity`).
 
 Lag is measured in time, because a number of entries means little without their rate. It is the time
 since the commit of the first entry that a member lacks, minus the delay of its responses. So

@@ -1,6 +1,6 @@
 """Finds out whether the other voters have a working quorum without this member.
 
-Crashes of the applier only suggest a corrupt database. The remedy is a *quarantine*, in which this
+Crashes of the applier only suggest a corrupt database. The remedy is a quarantine, in which this
 member neither votes nor acknowledges until it has the leader's database. That would stop a cluster
 that needs this member, so the supervisor asks first (server/supervisor/quorum_question). The
 evidence is the report that each member sends to all others once a second.

@@ -3,10 +3,9 @@
 For example, an operator restores a member's disk from yesterday's image. That member could vote
 twice in one term, or help to elect a leader that lacks a committed entry.
 
-A directory lists all its starts, and each member remembers the latest start of every other. An
-*incarnation* identifies one start, by its position in that list and a random number. A copy lacks
-the starts that the original made afterwards, however often the copy itself is started. It is then
-*fenced off*: a note in the directory makes all later starts fail.
+A directory lists all its starts, and each member remembers the latest start of every other. A copy
+lacks the starts that the original made afterwards, however often the copy itself is started. So the
+others recognize it, and it fences off its directory.
 
 After a start, a member sends its list to the others in two rounds:
 
@@ -58,7 +57,7 @@ class StaleCopyDetector:
         self.node = node
         self.members = members
         self.files = files
-        self.known = files.load()  # the latest incarnation of each other member
+        self.known = files.load()  # the latest member incarnation of each other member
         self.checked: set[int] = set()  # the members that have accepted the first round
         self.formats: dict[int, int] = {}  # the newest one that each of those can read
         self.waiting = True  # for the first round (invariant 2)

@@ -2,7 +2,8 @@
 
 Consensus can keep sending heartbeats while the applier process or the WAL's thread hangs. So Raft
 alone would keep a leader that answers no write. A long entry is different: it would take as long on
-the next leader. So the applier makes progress while the kernel sees it run (server/heartbeats).
+the next leader. So the applier counts as making progress for as long as the kernel runs it
+(server/heartbeats).
 
 While the applier has work but makes no progress, a leader sends no heartbeats, so that the others
 elect a new one. Consensus also stops updating CONSENSUS_LIVENESS. The gateways then report that

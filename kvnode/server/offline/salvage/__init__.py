@@ -1,5 +1,5 @@
 """`snapshot save --salvage`: builds a temporary store from what is intact in a data directory.
 
-`member` has the steps. `trees` and `wal` read the files, `records` and `small_trees` work out what
-is lost, and `report` collects that for the operator.
+Start with `member`, which has the steps. `trees` and `wal` read the files, `records` and
+`small_trees` work out what is lost, and `report` collects that for the operator.
 """

@@ -4,8 +4,8 @@ The indexes are always built again, so their corruption loses nothing. The old k
 only if a record is lost. It then tells whether that was the latest one of a key.
 
 If it was a tombstone, the index has all that is needed to write it again. Otherwise the new store
-gets an index entry without a record. Entries of the WAL can then overwrite or delete the key with
-their original results, and one that needs the lost value fails.
+gets an index entry without a record. An entry of the WAL that overwrites or deletes the key then
+has its original result. One that needs the lost value fails.
 
 Invariant: no value is made up, and no readable revision lacks an overwritten value.
 """
