@@ -1,6 +1,11 @@
 """Raft without network, disk or clock.
 
-`node.RaftNode` accepts messages, ticks and proposals, and returns one `Ready` at a time.
+`node.RaftNode` accepts messages, ticks and proposals. It returns one *Ready* at a time: all that
+the caller now has to write, send and apply.
+
+The *configuration* is the set of voters and learners. A *read index* is the commit index that a
+linearizable read must wait for. The leader confirms it with a round of heartbeats. A *quorum-only
+round* (`narrow`) saves messages: it asks only the followers that made up the last quorum.
 
 Reading order: the values (types, events, configuration, config), the parts of the state (log,
 progress, state), the rules (quorum, transitions, reads, replication, election, heartbeats,
@@ -21,22 +26,23 @@ After each turn of the loop, call `ready()` until it returns None. Handle each R
    When this Ready and all earlier ones are durable (they may share an fsync), send their
    `messages_after_persist` and call `on_persisted` with the highest `number`.
    `needs_persist` with nothing to write means that the messages wait for earlier writes.
-4. Apply `committed`, then call `on_applied(index)`. These entries were handed out in `entries`, or
-   were in the storage at startup.
+4. Apply `committed`, then call `on_applied(index)`. These entries were returned earlier in
+   `entries`, or were in the storage at startup.
 5. Serve each of `read_states` once the state machine has applied its `index`.
 6. For each member in `snapshot_requests`, transfer a snapshot's bytes, call `send_snapshot`, and
    finally `report_snapshot`. The receiver passes the SNAPSHOT message to `step` only when it has
    verified the bytes. Its next Ready contains `snapshot`. Once that record is durable, the state
-   machine installs the snapshot instead of applying the spans that were handed out earlier.
+   machine installs the snapshot instead of applying what earlier Readies had in `committed`.
 
-The storage may drop applied entries, but only through the log's queue, so that everything handed
-out earlier (such as a configuration) is durable first.
+The storage may drop applied entries, but only through the log's queue, so that everything from
+earlier Readies (such as a configuration) is durable first.
 
 Messages may be lost, repeated or reordered. Call `tick()` at a steady rate. A configuration change
 takes effect on each member when it is committed there.
 
-A leader asks only a quorum to confirm reads. If `reads.narrow` stays set for a few milliseconds,
-call `send_heartbeats()`. That only shortens a wait, which the next tick would end too.
+A quorum-only round stalls if one of its followers is silent. So if `reads.narrow` stays set for a
+few milliseconds, call `send_heartbeats()`. That only shortens a wait, which the next tick would end
+too.
 
 A node starts from the storage, the last durable hard state, configuration and snapshot record, and
 the applied index. A sole voter calls `campaign()` at once. In a new cluster, entry 1 (term 1) of

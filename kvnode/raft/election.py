@@ -14,8 +14,8 @@ unable to win. For example, it may wait forever for the vote of a demoted member
 Vote requests and rejections therefore name a committed entry. A receiver that has this entry in
 its log raises its commit index.
 
-R1, R3 and R5 are invariants in `state`. A member in *quarantine* has a corrupt database, and
-neither campaigns nor votes.
+R1, R3 and R5 are invariants in `state`. A member in quarantine has a corrupt database, and neither
+campaigns nor votes.
 """
 
 from collections.abc import Sequence

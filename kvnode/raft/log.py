@@ -1,9 +1,10 @@
 """Raft's view of the log: the entries in storage, plus an in-memory tail.
 
-The storage (`LogStorage` in `config`) is only read here. New entries are *handed* to the caller in
-a `Ready`, and are *persisted* once it reports that they are durable. The tail holds them until
-then. A leader keeps them longer for its followers, up to `tail_bytes_max`. Terms are stored as
-runs, so the hot path needs no storage.
+The storage (`LogStorage` in `config`) is only read here. New entries are returned to the caller in
+a `Ready`, up to the index `handed`. They are unstable until the caller reports that they are
+durable, which advances `persisted`. The tail holds them until then. A leader keeps them longer for
+its followers, up to `tail_bytes_max`. Terms are kept in memory, run-length encoded, so the hot path
+needs no storage.
 
 ```
       storage                    │ tail                               │
@@ -18,8 +19,8 @@ Invariants, asserted where they could break:
     not durable. While a snapshot is being installed, it holds every entry after the snapshot.
  L4 `committed` never decreases and never exceeds last.
  L5 The index released for applying never decreases, and is at most min(committed, persisted).
- L6 A persisted Ready counts only for entries that were not replaced after it was handed out (the
-    ABA race of overlapping writes). Truncation therefore lowers the pending writes.
+ L6 A persisted Ready counts only for entries that were not replaced after it was returned (the ABA
+    race of overlapping writes). Truncation therefore lowers the pending writes.
 
 The storage decides when to compact. Reading below its `first_index` raises LogCompactedError.
 """
@@ -58,7 +59,7 @@ def _changes_in(entries: Sequence[Entry]) -> list[tuple[Index, ConfigurationChan
 
 
 class RaftLog:
-    """The entries and their terms, and how far they are persisted, committed and handed out."""
+    """The entries and their terms, and how far they are persisted, committed and returned."""
 
     def __init__(
         self,
@@ -76,7 +77,7 @@ class RaftLog:
             )
         self.storage = storage
         self.last_index = last
-        self.handed = last  # the entries up to here were handed out to be written
+        self.handed = last  # the entries up to here were returned in a Ready, to be written
         self.persisted = last
         self.last_term = snapshot_term if last == snapshot_index else storage.term(last)
         self._run_starts = [last]  # a run is a series of entries of one term
@@ -85,7 +86,7 @@ class RaftLog:
         self.tail_first = last + 1
         self.tail_bytes = 0
         self.committed = committed
-        self.handed_applying = applied  # the entries up to here were handed out to be applied
+        self.handed_applying = applied  # the entries up to here were returned to be applied
         self.in_flight: list[PendingWrite] = []
         self.snapshot: Snapshot | None = None  # accepted, but its record is not durable yet
         self.changes: deque[tuple[Index, ConfigurationChange]] = deque()  # above `committed`

@@ -408,7 +408,7 @@ class RaftNode(RaftState):
     def on_applied(self, index: Index) -> None:
         """Report that the state machine has applied all entries up to `index`.
 
-        Raft keeps no record of that. It only checks that it has handed them out.
+        Raft keeps no record of that. It only checks that a Ready has returned them.
         """
         assert index <= self.log.handed_applying, "L5: applied an entry that was not handed out"
 

@@ -31,14 +31,14 @@ class Progress:
         self.match = 0  # its log is durable and equals the leader's up to here
         self.next = next_index  # the next entry to send
         self.state = PROBE
-        self.paused = False  # a probe is unanswered, or the window is full
+        self.paused = False  # a probe is unanswered, or the flow-control window is full
         self.pending_snapshot = 0  # index of the snapshot being sent; 0 if not chosen yet
         self.recent_active = True  # it has responded since the last quorum check, or is new
         self.silent_checks = 0  # quorum checks in a row without a response
         self.is_stalled = False  # it has reported that it can't apply entries
         self.sent_commit = 0  # the last commit index sent to it
         self.known_commit = 0  # the commit index that it has reported
-        self.acked_round = 0  # the newest read round that it has responded to
+        self.acked_round = 0  # the newest heartbeat round that it has responded to
         self.check_after = 0  # the first tick at which to look for lost entries again
         self.window: deque[tuple[int, int]] = deque()  # unacknowledged APPENDs: last index, bytes
         self.window_bytes = 0
@@ -151,7 +151,7 @@ class Progress:
         return True
 
     def free_window(self, index: int) -> None:
-        """Remove the APPENDs up to `index` from the window."""
+        """Remove the APPENDs up to `index` from the flow-control window."""
         while self.window and self.window[0][0] <= index:
             self.window_bytes -= self.window.popleft()[1]
         self.paused = self.window_full()

@@ -1,4 +1,4 @@
-"""Majority rules for elections, commits and read rounds."""
+"""Majority rules for elections, commits and heartbeat rounds."""
 
 from collections.abc import Mapping, Sequence
 from enum import Enum

@@ -6,9 +6,9 @@ A quorum of such responses proves that no write above the round's commit index h
 by then. A follower sends the leader one number for a whole batch of reads, and resends it until an
 index comes back.
 
-A round for reads is *narrow*: it asks only the followers that made up the last quorum. If one of
-them is silent, the caller soon starts a round that asks all members (`RaftNode.send_heartbeats`),
-as every tick does. A quorum for that round also confirms the earlier ones.
+Reads start a quorum-only round (`narrow`). If one of the followers that it asks is silent, the
+caller soon starts a round that asks all members (`RaftNode.send_heartbeats`), as every tick does. A
+quorum for that round also confirms the earlier ones.
 
 Invariants:
  D1 A round covers only reads that arrived before it started.

@@ -1,8 +1,8 @@
 """The work that Raft hands to its caller, and how it is collected from the state.
 
-Raft does no I/O. It collects what is to be written, sent and applied into one batch, a *Ready*.
-Fields such as `term_handed` hold what the earlier Readies have reported, so a difference from the
-current value is new work.
+Raft does no I/O. It collects what is to be written, sent and applied into a Ready. Fields such as
+`term_handed` hold what the earlier Readies have reported, so a difference from the current value is
+new work.
 """
 
 from dataclasses import dataclass

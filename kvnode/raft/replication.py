@@ -1,8 +1,7 @@
 """Log replication: the path of every entry from proposal to commit, on leaders and followers.
 
-A *Ready* is the batch of output that the caller takes after a turn of its loop. The leader *probes*
-a follower with single APPENDs until their logs match. It then sends ahead, up to a *flow-control
-window* of unacknowledged APPENDs (`progress`).
+The leader probes a follower with single APPENDs until their logs match. It then sends ahead, up to
+a flow-control window of unacknowledged APPENDs (`progress`).
 
 A proposal only appends to the log. APPENDs are built for each Ready, so all proposals of a turn
 share one message per follower, which is sent in parallel with the leader's own write. Finding where
@@ -201,7 +200,7 @@ def on_append_response(r: RaftState, message: Message) -> None:
 
 
 def maybe_send_timeout_now(r: RaftState) -> None:
-    """Tell the target of a leadership transfer to campaign, if it has the whole log."""
+    """Tell the transferee of a leadership transfer to campaign, if it has the whole log."""
     if r.progress[r.transferee].match == r.log.last_index:
         r.send_to(r.transferee, TIMEOUT_NOW)
 

@@ -129,10 +129,10 @@ class Message:
                          commit index. With reject, index: that of the rejected APPEND;
                          hint, log_term: where to probe next
     HEARTBEAT            commit, commit_term: a committed entry that the follower has acknowledged;
-                         context: the read round
+                         context: the heartbeat round
     HEARTBEAT_RESPONSE   index: the last entry that is committed and durable; commit: the durable
-                         commit index; context: the read round; reject: the sender's state machine
-                         is stalled (a member of 0.8 neither sets nor reads it)
+                         commit index; context: the heartbeat round; reject: the sender's state
+                         machine is stalled (a member of 0.8 neither sets nor reads it)
     VOTE, PRE_VOTE       index, log_term: the candidate's last entry; term: the election's term;
                          commit, commit_term: a committed entry
     *VOTE_RESPONSE       with reject, commit and commit_term as above
