@@ -1,4 +1,4 @@
-"""The base class of the event loop and its sources. See event_loop.pyx."""
+"""The base class of the event loop and its event sources. See event_loop.pyx."""
 
 cdef class Poller:
     cdef readonly object poll  # select.epoll

@@ -1,11 +1,11 @@
 """The event loop of consensus and the applier. `server/loop.Loop` documents its invariants.
 
-One iteration is a *turn*. It waits for descriptors, and then runs their callbacks, the due timers,
-and the `at_end` callbacks, which send the turn's output as one batch. The loop is compiled because
-in Python, a turn would cost more than the request that it handles.
+Each turn waits for descriptors, and then runs their callbacks, the due timers, and the `at_end`
+callbacks, which send the turn's output as one batch. The loop is compiled because in Python, a turn
+would cost more than the request that it handles.
 
 A ZeroMQ socket can hold messages although its descriptor is not readable. So such sockets are added
-as a *source*, which the loop asks for pending input before it sleeps.
+as an event source, which the loop asks for pending input before it sleeps.
 """
 
 from cpython.exc cimport PyErr_CheckSignals

@@ -43,7 +43,7 @@ class MemberOp(IntEnum):
     REMOVE = 2
     UPDATE = 3
     PROMOTE = 4
-    PUBLISH = 5  # a member reports its name, client URLs, incarnation and version
+    PUBLISH = 5  # a member reports its name, client URLs, member incarnation and version
     MOVE_LEADER = 6
     FINISH_UPGRADE = 7
 

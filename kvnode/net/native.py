@@ -4,8 +4,8 @@ Each message is one ZeroMQ frame. base/wire/protocol.py defines the layouts and
 docs/reference/protocol.md specifies them. The gateway's side is compiled
 (`server/gateway/native/native_requests` and `native_connections`).
 
-A *session* numbers a client's writes by their *sequence*, so that a resent write is executed once.
-`lowest_open` is the lowest sequence whose response the client has not seen. The *credit* limits the
+A session numbers a client's writes by their sequence, so that a resent write is executed once.
+`lowest_open` is the lowest sequence whose response the client has not seen. The credit limits the
 bytes of a connection's unanswered requests.
 
 Worked example, a REQUESTS message of session 9 with one PUT (id 1, sequence 1) of k = v:

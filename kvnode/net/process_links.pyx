@@ -1,11 +1,12 @@
 """Sends and receives the messages between a node's processes, over ZeroMQ.
 
-Such a message is a *frame*: one byte for its kind, and a payload. A single put is sent or received
-six times, and pyzmq's overhead would exceed the rest of its work. So this module calls libzmq.
+Each frame has one byte for its kind, and a payload. A single put is sent or received six times, and
+pyzmq's overhead would exceed the rest of its work. So this module calls libzmq.
 `net/process_sockets` owns the sockets and watches the processes. net/link has the invariants.
 
 Sending never blocks, so a sender must notice by itself that its peer is slow. libzmq doesn't tell
-how many bytes it has queued. So each frame counts as the peer's *backlog* until libzmq frees it.
+how many bytes it has queued. So each frame counts in the peer's `queued_bytes` until libzmq frees
+it.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING
@@ -55,8 +56,8 @@ cdef class Peer:
 
     cdef readonly object key
     cdef bint has_spoken  # a frame has arrived from it
-    # The backlog, plus 1 while this object exists. libzmq may hold frames for longer than that, so
-    # whoever subtracts the last byte frees the counter.
+    # The queued bytes, plus 1 while this object exists. libzmq may hold frames for longer than
+    # that, so whoever subtracts the last byte frees the counter.
     cdef int64_t *held
 
     def __cinit__(self):
@@ -166,7 +167,7 @@ cdef class ProcessLinks(Poller):
             return False
 
     cdef bint send_frame(self, Peer peer, uint8_t kind, tuple parts) except -1:
-        """Joins the parts in memory that counts as backlog until libzmq frees it."""
+        """Joins the parts in memory that counts as queued until libzmq frees it."""
         cdef list pieces = [part if type(part) is bytes else bytes(part) for part in parts]
         # The first byte is the kind.
         cdef Py_ssize_t size = 1, at = 1

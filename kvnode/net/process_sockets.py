@@ -17,7 +17,8 @@ the DEALER's first frame, which has the kind OPEN:
 Worked example, pid 4711: `00 01 67120000`.
 
 Invariants:
-  1. A DEALER makes one connection, to one incarnation. If that fails or breaks, the peer is GONE.
+  1. A DEALER makes one connection, to one process incarnation. If that fails or breaks, the peer is
+     GONE.
   2. A ROUTER ignores every connection that did not start with OPEN, or whose peer it has
      reported as GONE.
   3. A process closes its DEALER before it connects again. So a ROUTER reports the older link of a

@@ -1,26 +1,27 @@
 """Judges the link to one peer from the events of its two connections, and logs what is wrong.
 
-Heartbeats and votes use the *urgent* connection, and entries the *bulk* one. A peer is *reached*
-while its urgent connection is open. A network with a wrong MTU drops only large packets. Heartbeats
-then pass while entries don't, and Raft would keep a leader that can't replicate. So:
+A peer counts as connected (`reached`) while its control connection is open. A network with a wrong
+MTU drops only large packets. Heartbeats then pass while entries don't, and Raft would keep a leader
+that can't replicate. So:
 
-  - libzmq closes the bulk connection after 4 to 5 s without progress. The urgent one stays open.
-  - The link is now *blocked*: it carries no Raft messages in either direction. Raft sees an
-    ordinary partition, and elects another leader if it has to.
+  - libzmq closes the bulk connection after 4 to 5 s without progress. The control connection stays
+    open.
+  - This member now blocks the link. Raft sees an ordinary partition, and elects another leader if
+    it has to.
   - A new bulk connection proves nothing, because its handshake may need only small packets. So it
-    carries a *probe*: a PING that fills a whole packet. The response to that ends the block.
+    carries an MTU probe, and only the response to that ends the block.
 
 A slow link that keeps its connections is never blocked. If the bulk connection was only reset, the
 probe passes at once, and the block is too short for an election.
 
 If only a peer's main thread hangs, its libzmq keeps the connections open, and queues all that
-arrives. Each heartbeat then takes 8 KB of its memory. So a reached peer that answers no PING for
-HUNG_ROUNDS counts as *hung*, and is sent no Raft messages until it answers one.
+arrives. Each heartbeat then takes 8 KB of its memory. So a connected peer that answers no PING for
+HUNG_ROUNDS counts as unresponsive, and is sent no Raft messages until it answers one.
 
 Time is counted in rounds of pings, which take a second each.
 
 Invariants:
-  1. Only the link to a reached peer is blocked. A peer that has restarted needs no probe.
+  1. Only the link to a connected peer is blocked. A peer that has restarted needs no probe.
   2. Each warning is logged at most once in REPEAT_ROUNDS, however often its fault comes and goes.
 """
 
@@ -37,8 +38,8 @@ SILENT_ROUNDS = 7
 # This is far longer than the round trip of a slow link, which must not be taken for a hang.
 HUNG_ROUNDS = 30
 REPEAT_ROUNDS = 60
-# Each new bulk connection gets a probe at once. If a middlebox resets connections that carry large
-# frames, probes and dials would follow each other without a pause.
+# Each new bulk connection gets an MTU probe at once. If a middlebox resets connections that carry
+# large frames, probes and dials would follow each other without a pause.
 ROUND_PROBES_MAX = 3
 SKEW_US_MAX = 1_000_000  # etcd warns at the same difference
 
@@ -70,7 +71,7 @@ class LinkHealth:
     def __init__(self, member: int, urls: Sequence[str]) -> None:
         self.member = member
         self.urls = urls
-        self.reached = False  # an urgent connection is established
+        self.reached = False  # a control connection is established
         self.blocked = False
         self.hung = False
         self._bulk_open: set[bytes] = set()  # the endpoints with an established bulk connection
@@ -87,7 +88,7 @@ class LinkHealth:
         return self.reached and bool(self._bulk_open) and not self.blocked
 
     def set_reached(self, reached: bool) -> None:
-        """Notes that the urgent connection has opened or closed."""
+        """Notes that the control connection has opened or closed."""
         self.reached = reached
         self.blocked = self.blocked and reached
         self.hung = False
@@ -106,7 +107,7 @@ class LinkHealth:
             self.blocked = self.reached
 
     def take_probe(self) -> bool:
-        """Returns whether to send a probe now, and counts it."""
+        """Returns whether to send an MTU probe now, and counts it."""
         is_due = self.blocked and bool(self._bulk_open) and self._probes < ROUND_PROBES_MAX
         self._probes += is_due
         return is_due

@@ -100,7 +100,7 @@ def incarnation_of(starts: int, number: int) -> int:
 
 
 def incarnation_after(starts: bytes) -> int:
-    """Returns the incarnation of the last start, given the random numbers of all starts."""
+    """Returns the member incarnation of the last start, given the random numbers of all starts."""
     return incarnation_of(len(starts) // START_BYTES, int.from_bytes(starts[-START_BYTES:], "big"))
 
 

@@ -13,8 +13,8 @@ format it can't read.
     8  u64  cluster id
    16  u64  sender's member id, or 0 if it is not a member yet
    24  u64  receiver's member id, or 0 for any member
-   32  u64  sender's incarnation. The upper half counts the starts of its data directory, and the
-            lower half is a random number chosen at this start.
+   32  u64  sender's member incarnation. The upper half counts the starts of its data directory,
+            and the lower half is a random number chosen at this start.
 
 Worked example, kind 4 without sender or receiver in cluster 1: `4b565031 02 04 02 00`, then 1, 0, 0
 and the incarnation as little-endian u64.

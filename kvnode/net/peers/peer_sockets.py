@@ -1,8 +1,7 @@
 """The sockets between members: one ROUTER for receiving, and two DEALERs per peer for sending.
 
 `PeerSockets` sends frames (peer_frames.py) by member id and checks the sender of each received
-frame. A peer's `urgent` connection carries heartbeats, votes, read rounds and responses. Its `bulk`
-connection carries entries, proposals and snapshots, so a large entry never delays a heartbeat.
+frame. Its caller chooses between a peer's control connection (`urgent`) and its bulk connection.
 
 Invariants:
   1. `send` never blocks. It drops the frame and returns False if the peer's queue is full or the
@@ -14,17 +13,18 @@ Invariants:
      it still holds. Both bounds are above Raft's in-flight limit, so a slow link drops no entry.
      Receive queues can't have a limit (net/zeromq/router.py), so senders limit their unanswered
      frames. PINGs are the exception: each takes 8 KB for as long as this process hangs. Heartbeats
-     stop once the sender takes it for hung (link_health.py).
+     stop once the sender finds it unresponsive (link_health.py).
   4. A peer URL comes from the Raft log, so it must never stop this member. An unusable URL
      is logged and skipped. libzmq gets no host names, because its thread would block in DNS.
   5. A member that lags can respond to members that were added or moved meanwhile, because each PING
      has its sender's URLs. Otherwise it could never catch up while one of those is the leader.
-     Such a *newcomer* is forgotten when its PINGs stop, so made-up ones don't keep the slots.
+     Such an unknown peer is forgotten when its PINGs stop, so made-up ones can't keep real ones out
+     for good.
   6. A connection that moves PART_BYTES in DEAD_MS stays open. libzmq counts only a complete part
      of a message as activity. It would cut off a part of 8 MB on a link of 1 MB/s, again and
      again. So a large payload is sent in small parts.
-  7. A link that loses large frames is *blocked* (link_health.py): it carries no Raft message in
-     either direction. Otherwise heartbeats would keep a leader that can't replicate.
+  7. A link that loses large frames is blocked (link_health.py). Otherwise heartbeats would keep a
+     leader that can't replicate.
 
 `gone` collects members whose connection closed and whose port then refused the next one, which
 means that the process has exited. The caller empties it. A machine that vanishes is not detected.
@@ -83,7 +83,7 @@ HEARTBEAT_MS = 1000
 DEAD_MS = 4000
 REFUSED_US = 1_000_000
 ACCEPTED_MAX = 1000
-NEWCOMER_ROUNDS = 10  # of this member's pings, without one from the newcomer
+NEWCOMER_ROUNDS = 10  # of this member's pings, without one from the unknown peer
 URLS_MAX = 8  # per member; further URLs are not used, because each costs descriptors
 ADDRESS_ROUNDS = 5  # calls of `ping` before the next address of a name is tried
 ROUND_TRIP_US_MAX = 600_000_000
@@ -91,7 +91,7 @@ _MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
 _EVENT = struct.Struct("=H")
 _MESSAGE = int(PeerFrame.MESSAGE)
 _RECEIVED_BYTES = metrics.PEER_RECEIVED_BYTES
-# A *probe* tests whether large frames pass. It is an ordinary PING, so every release answers it.
+# An MTU probe tests whether large frames pass. It is an ordinary PING, so every release answers it.
 # The made-up name fills even a jumbo packet, and the time 0 identifies its PONG.
 _PROBE = Ping(sent_us=0, table=encode_members([Member(1, "x" * 9000, ())]))
 
@@ -323,7 +323,7 @@ class PeerSockets(SocketSet):
         self._peers: dict[int, _PeerConnections] = {}
         self._urls: Mapping[int, Sequence[str]] = {}  # from the member table
         self._newcomers: dict[int, Sequence[str]] = {}  # from their own PINGs
-        self._missed_pings: dict[int, int] = {}  # of the newcomers
+        self._missed_pings: dict[int, int] = {}  # of the unknown peers
         self._repeats = Repeats()
         self._senders = SenderCheck(cluster, member)
         self._router = self._context.socket(zmq.ROUTER)
@@ -417,7 +417,7 @@ class PeerSockets(SocketSet):
                     self._warn(f"no connection to {url}: DNS has no address for {host}")
 
     def set_known(self, removed: frozenset[int], starts: Mapping[int, int], format: int) -> None:
-        """Sets the ids of removed members, each member's last known incarnation, and the format
+        """Sets the ids of removed members, the last known member incarnations, and the format
         in force."""
         self.accepted.clear()
         for peer in self._peers.values():
@@ -433,7 +433,10 @@ class PeerSockets(SocketSet):
     # --- sending --------------------------------------------------------------------------------
 
     def send(self, member: int, kind: int, payload: bytes, urgent: bool = False) -> bool:
-        """Queues a frame. Returns False if the peer is unknown, cut off or hung, or has no room."""
+        """Queues a frame. Returns False if the peer is not connected, or its queue is full.
+
+        A Raft message is also dropped if the link is blocked, or the peer is unresponsive.
+        """
         peer = self._peers.get(member)
         if peer is None or (kind == _MESSAGE and (peer.health.blocked or peer.health.hung)):
             return False
@@ -505,7 +508,7 @@ class PeerSockets(SocketSet):
         is_sent = self.send(frame.sender, PeerFrame.PONG, pong, urgent=True)
         if not is_sent and ping.sent_us == _PROBE.sent_us:
             # After a reset, this member's own connection may not be back yet, so it responds on the
-            # sender's. Otherwise the sender would block the link until its next probe, a second
+            # sender's. Otherwise the sender would block the link until its next MTU probe, a second
             # later, and that is long enough to cause an election.
             self.reply(frame, PeerFrame.PONG, pong)
 
@@ -519,7 +522,7 @@ class PeerSockets(SocketSet):
         return (*self._urls[sender.id], *new) if new else ()
 
     def on_pong(self, frame: ReceivedFrame) -> None:
-        """Records a probe's success, or a round-trip time and the skew between the wall clocks."""
+        """Records an MTU probe's success, or a round-trip time and the skew of the wall clocks."""
         pong = Pong.decode(frame.payload)
         if (peer := self._peers.get(frame.sender)) is None:
             return

@@ -5,9 +5,8 @@ sender receives REFUSED with the reason. A member that was removed, runs on a st
 data directory, or can't read the format in force receives REMOVED, OLD_COPY or OLD_VERSION and
 exits.
 
-A *format* is the version of what members store and send, and all write the one *in force*. An
-*incarnation* identifies one start of a data directory. A *stale copy* lacks a start that this
-member knows, so it may have forgotten votes and entries.
+The header's member incarnation shows whether the sender is a stale copy. Both terms are explained
+in server/consensus/safeguards.
 """
 
 from collections.abc import Collection, Mapping
@@ -66,7 +65,7 @@ class SenderCheck:
         self.cluster = cluster
         self.member = member
         self.removed: Collection[int] = frozenset()  # ids of former members
-        self.starts: Mapping[int, int] = {}  # each member's last known incarnation
+        self.starts: Mapping[int, int] = {}  # the last known member incarnations
         self.format = FORMAT_FIRST  # in force
 
     def on_member_table(

@@ -1,1 +1,4 @@
-"""Direct calls of libzmq, and the settings of a ROUTER that is safe to expose."""
+"""Direct calls of libzmq, and the settings of a ROUTER that is safe to expose.
+
+Start with `zmq_io` for the calls, and with `router` for the settings.
+"""

@@ -31,7 +31,7 @@ import os
 from kvnode._core.shared import meters, metrics
 
 cdef enum:
-    COPIED_PARTS = 3  # a route, a header and a small payload
+    COPIED_PARTS = 3  # a routing ID, a header and a small payload
 
 cdef Counter PEER_SENT_BYTES = metrics.PEER_SENT_BYTES
 cdef Counter PEER_SEND_FAILURES = metrics.PEER_SEND_FAILURES
