@@ -1,4 +1,4 @@
-"""The auth epoch: one number that grows with each change of users, roles or authentication.
+"""The *auth epoch*: one number that grows with each change of users, roles or authentication.
 
 The auth revision alone is not enough, because turning authentication on does not raise it. So the
 epoch is the auth revision << 1 | whether authentication is on. Revision 3 with authentication is

@@ -9,7 +9,7 @@ which child processes inherit:
 
 ROLE is gateway, consensus, applier, copier or supervisor, or migrator or finisher in a live
 migration. Without `drop`, the process sends itself SIGKILL on the N-th pass. The file ROLE:NAME:N
-keeps later incarnations from doing so again. With `drop`, `hit` returns True on every N-th pass,
+keeps a restarted process from doing so again. With `drop`, `hit` returns True on every N-th pass,
 and the caller drops its message.
 """
 

@@ -1,9 +1,8 @@
 """Names the client of a connection, for the stamps of its writes and for the server log.
 
-Each revision has a *stamp*, which says when it was written and by whom
-(docs/internals/storage.md#revision-metadata). The writer is its *author*. An author is encoded as
-one byte, the kind of a Stamp in kv.proto, followed by a name in UTF-8. For example, a client
-without a certificate may be ADDRESS + b"10.0.0.7".
+A revision's stamp names its author (docs/reference/glossary.md). An author is encoded as one byte,
+the kind of a Stamp in kv.proto, followed by a name in UTF-8. For example, a client without a
+certificate may be ADDRESS + b"10.0.0.7".
 
 The connection's author goes into the Raft log with each write. If the request has a user, the state
 machine puts that user into the stamp instead (`_core/txn/writer`).

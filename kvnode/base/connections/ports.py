@@ -3,7 +3,7 @@
 One address has many spellings, such as [fd00::1] and [FD00:0:0:0:0:0:0:1]. A URL is stored as it
 was given, and IDs are derived from that text. To compare URLs, use `canonical_urls`.
 
-A link-local IPv6 address has a *zone*, which names its network interface. A URL escapes the percent
+A link-local IPv6 address has a zone, which names its network interface. A URL escapes the percent
 sign before the zone, as in http://[fe80::1%25eth0]:2380. Sockets and libzmq take fe80::1%eth0, and
 a certificate has fe80::1.
 """

@@ -4,8 +4,9 @@ One entry or one flush can take minutes inside compiled code, which reports noth
 thread that works uses CPU time, or wakes up after each read or write. A thread that is stopped,
 deadlocked or waiting for a hung disk does neither. The watched thread pays nothing for this.
 
-An endless loop looks like work, so activity counts as progress only for BUSY_SECONDS_MAX.
-A request for its stacks wakes even a deadlocked thread, so that wake-up does not count.
+An endless loop looks like work, so CPU time and wake-ups count as progress only for
+BUSY_SECONDS_MAX. A request for its stacks wakes even a deadlocked thread, so that wake-up does not
+count.
 """
 
 import mmap
@@ -41,7 +42,7 @@ class Activity(NamedTuple):
 
 
 def read_activity(thread: int) -> Activity:
-    """Returns the activity of a thread, or none if /proc doesn't show it.
+    """Returns the CPU and I/O progress of a thread, or none if /proc doesn't show it.
 
     `thread` is the kernel's id. A process id stands for the main thread alone.
     """
@@ -75,7 +76,7 @@ class ActivityMonitor:
     def last_progress(self, thread: int, reported_at: float, now: float) -> float:
         """Returns when the thread last made progress. All times are monotonic seconds.
 
-        Call it regularly, because it sees only activity between two calls after the same report.
+        Call it regularly, because it sees only progress between two calls after the same report.
         """
         before = self.latest
         self.latest = self.read(thread)

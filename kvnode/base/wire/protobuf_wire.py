@@ -72,7 +72,7 @@ class NamedFields:
     """A decoded message. Errors: KeyError for a name that its type does not have.
 
     As in protobuf, an absent field is 0 or empty, the last of several values counts, and a value
-    of the wrong type is skipped. A *string* is bytes, a text or an encoded message.
+    of the wrong type is skipped. `string` reads bytes, a text or an encoded message.
     """
 
     def __init__(self, numbers: dict[str, int], fields: Iterable[tuple[int, int | bytes]]) -> None:
