@@ -1,8 +1,8 @@
 """Compares the replica with the running etcd, on a thread.
 
-The *replica* is kvnode's copy of etcd's data, which gets each write by replaying etcd's WAL. If
-kvnode executes some write differently, that must show before kvnode replaces etcd. One difference
-blocks the cutover permanently, so there must be no false ones, although both stores keep changing.
+The replica gets each write by replaying etcd's WAL. If kvnode executes some write differently, that
+must show before kvnode replaces etcd. One difference blocks the cutover permanently, so there must
+be no false ones, although both stores keep changing.
 
 A small store is compared by one hash of its history (HashKV). A large one, or one whose hash does
 not match, is compared key by key. The metadata (leases, users and members) is compared as sets.

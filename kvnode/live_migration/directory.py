@@ -1,8 +1,7 @@
 """The files of a migrator, inside kvnode's future data directory.
 
-A *migrator* copies a running etcd member into a kvnode member, for as long as etcd serves. The node
-already runs, but must not serve from that copy before the *cutover*, when etcd has stopped. So the
-member is built in a folder where no node opens it, and is then *released* with a rename. The
+The node already runs while the migrator fills its directory, but must not serve before the cutover.
+So the member is built in a folder where no node opens it, and is then released with a rename. The
 migrator, the node and `kvnode migrate --status` learn of each other through these files:
 
     .unfinished/replica/member   the member. A node waits while it is here.
@@ -121,7 +120,7 @@ class Setup:
 
 @dataclass(frozen=True)
 class StageRecord:
-    """A migrator's stage in the attempt whose fence has the index `fence` in etcd's WAL."""
+    """A migrator's stage in the cutover attempt whose fence has the index `fence`."""
 
     stage: str = Stage.FOLLOWING
     fence: int = 0
@@ -140,7 +139,7 @@ class MigrationProgress:
     index: int
     """The last entry of etcd's WAL that the migrator has applied."""
     fences: list[int] = field(default_factory=list)
-    """The alarms of aborted attempts that were not lifted yet at that index, by member ID."""
+    """The alarms of aborted attempts that were not cleared yet at that index, by member ID."""
     revision: int = 0
     lag_seconds: float = 0.0
     written_at: float = field(default_factory=time.time)

@@ -1,25 +1,25 @@
 """Coordinates the cutover from etcd to kvnode, for `kvnode migrate --finish` and `--abort`.
 
-The cutover is a two-phase commit, whose rules are in live_migration/protocol. The *finisher* is its
-coordinator. The participants are the *migrators*: one beside each etcd member, which keeps a copy
-of the data for kvnode. Their messages are entries of etcd's Raft log. The finisher sends them
-through etcd's API, and reads them from etcd's WAL files, so it must run on a member's machine.
+The cutover is a two-phase commit, whose rules are in live_migration/protocol. This is its
+coordinator, and the migrators are the participants. Their messages are entries of etcd's Raft log.
+The coordinator sends them through etcd's API, and reads them from etcd's WAL files, so it must run
+on a member's machine.
 
 `--finish` calls these steps in order:
 
     catch_up          Read the WAL to its end.
     wait_until_ready  Ask all migrators whether they can cut over. etcd still takes writes.
-    decide            Raise the *fence*, an alarm that stops etcd's writes. Collect the migrators'
-                      votes, and propose Go or Abort. After a Go, each migrator stops its etcd.
+    decide            Raise the fence. Collect the migrators' votes, and propose Go or Abort. After
+                      a Go, each migrator stops its etcd.
     wait_for_kvnode   Wait until kvnode serves in etcd's place.
 
-Each fence begins an *attempt*. The messages in the WAL determine its phase:
+Each fence begins a cutover attempt. The messages in the WAL determine its phase:
 
     OPEN --Fence--> FENCED --Go-----> GO                       kvnode replaces etcd
                            --Abort--> ABORTED --Lift--> OPEN   etcd takes writes again
 
-The WAL shows that an entry is committed only once a later entry follows. That is why a no-op is
-sent after each message.
+The WAL shows that an entry is committed only once a later entry follows. That is why each message
+is followed by a no-op entry.
 
 Invariants:
   1. It stores nothing. If it dies before the decision, the migrators abort.
@@ -59,10 +59,10 @@ from kvnode.live_migration.status import open_log
 ANSWER_SECONDS = 2.0
 """A migrator has caught up if it answers a readiness check in this time."""
 INCOMPLETE_CHECKS_MAX = 10
-"""The finisher gives up after this many readiness checks in a row that lack an answer."""
+"""The coordinator gives up after this many readiness checks in a row that lack an answer."""
 RETRY_SECONDS = 0.2
 OUTCOME_SECONDS = 2 * DECISION_SECONDS
-"""Leaves time for the votes to time out, and then to abort and to lift the fence."""
+"""Leaves time for the votes to time out, and then to abort and to clear the fence."""
 SERVE_SECONDS = 60.0
 """How long kvnode may take to serve on all machines, after the decision."""
 
@@ -161,7 +161,7 @@ class Finisher:
         for _ in self._poll_wal(OUTCOME_SECONDS):
             attempt = self._log.attempt
             if attempt.phase is Phase.FENCED:
-                if alarm in attempt.alarms:  # otherwise another finisher has raised the fence
+                if alarm in attempt.alarms:  # otherwise another coordinator has raised the fence
                     self._propose_decision(attempt, revision, vote_deadline)
             elif attempt.phase is Phase.ABORTED:
                 self._lift_fences(attempt)
@@ -171,7 +171,7 @@ class Finisher:
         raise self._timeout_error()
 
     def abort(self) -> None:
-        """Ends an attempt that is not decided, and lifts its fence."""
+        """Ends an attempt that is not decided, and clears its fence."""
         self.catch_up()
         for _ in self._poll_wal(OUTCOME_SECONDS):
             attempt = self._log.attempt
@@ -188,7 +188,7 @@ class Finisher:
 
     def _fence_etcd(self) -> tuple[int, int]:
         """Raises a fence. Returns the ID of its alarm, and etcd's revision."""
-        # Each attempt has its own alarm, so a delayed lift of an earlier one can't clear it.
+        # Each attempt has its own alarm, so a delayed Lift of an earlier one can't clear it.
         alarm = MANUAL_FENCE + 1 + secrets.randbelow((1 << ATTEMPT_BITS) - 1)
         hit("fencing")
         try:
@@ -211,7 +211,7 @@ class Finisher:
             self._sender.send(decision)
 
     def _lift_fences(self, attempt: Attempt) -> None:
-        """Asks etcd to take writes again. There are two alarms if two finishers ran at once."""
+        """Asks etcd to take writes again. There are two alarms if two coordinators ran at once."""
         for alarm in attempt.alarms:
             self._sender.send(Lift(alarm))
 

@@ -2,19 +2,18 @@
 
 The programs of a migration open no port. They talk through etcd's Raft log, which gives all of them
 the same messages in the same order. They can't use puts for that: a put changes the data that is
-being migrated, and it fails under the *fence*, the alarm that stops etcd's writes. Alarm requests
-have neither problem.
+being migrated, and it fails under the fence. Alarm requests have neither problem.
 
 `Fence` and `Lift` are ordinary requests that raise and clear an alarm. Any other message is a
-*note*: a request to clear the alarm NONE, which has no effect. It has one more field, which etcd
-logs without knowing it, because protobuf keeps unknown fields:
+`Note`, sent as a request to clear the alarm NONE, which has no effect. It has one more field, which
+etcd logs without knowing it, because protobuf keeps unknown fields:
 
     1000  JSON: [version, name, fields], such as [1, "Go", {"fence": 42}]
 
 The names are those of the classes and their fields, so renaming one changes the format.
 
-Invariant: a malformed note is ignored. Any client of etcd may have sent it, and an error would stop
-every migrator at that entry, also after a restart.
+Invariant: a malformed `Note` is ignored. Any client of etcd may have sent it, and an error would
+stop every migrator at that entry, also after a restart.
 """
 
 from __future__ import annotations
@@ -79,10 +78,10 @@ _NOTES = {kind.__name__: kind for kind in (RollCall, Answer, Vote, Go, Abort, In
 
 
 def is_attempt(kind: int, member_id: int) -> bool:
-    """Returns whether an alarm is a fence that a finisher has raised.
+    """Returns whether an alarm is a fence that a coordinator has raised.
 
     The fence of `kvnode migrate --fence` does not count. The migrators would otherwise vote on it,
-    get no decision, and lift it.
+    get no decision, and clear it.
     """
     return kind == ALARM_CORRUPT and is_fence(member_id) and member_id != MANUAL_FENCE
 
@@ -135,10 +134,10 @@ def _maybe_v2_write(entry: EtcdEntry) -> V2Write | None:
 
 
 def _maybe_note(text: bytes) -> Note | None:
-    """Decodes a note. Returns None if it is malformed, or of another version.
+    """Decodes a `Note`. Returns None if it is malformed, or of another version.
 
-    Ignoring another version is safe. Such a finisher gets no answer to its readiness check, so it
-    gives up before it raises a fence.
+    Ignoring another version is safe. Such a coordinator gets no answer to its readiness check, so
+    it gives up before it raises a fence.
     """
     with suppress(ValueError, TypeError, KeyError, RecursionError):
         version, name, values = json.loads(text)

@@ -1,18 +1,12 @@
 """Receives and sends the messages of a live migration. They travel as entries of etcd's Raft log.
 
-The cutover is a two-phase commit (live_migration/protocol). An *attempt* begins with the *fence*,
-an alarm that stops etcd's writes. The *migrator* beside each etcd member votes once its copy of the
-data has reached the fence. The first Go or Abort in the WAL decides. After a Go, each migrator
-stores the *stage* GO on its disk, stops its etcd, checks the WAL, and stores SWITCHED. kvnode may
-then serve.
-
 `MigrationLog` reads the messages from the files of this machine's etcd, and `Sender` sends them
-through its API. The WAL also shows any *fence violation*: an entry that *lifts* (clears) the fence
-or gets past it. etcd may then have a change that kvnode's copy lacks. A number called `fence` is
-the fence's log index.
+through its API. live_migration/protocol says what they mean. The WAL also shows any fence
+violation, after which etcd may have a change that the replica lacks. A number called `fence` is the
+fence's log index.
 
 etcd writes its commit index only together with a later entry. If a vote is the last entry, no
-reader learns that it is committed. So `Sender` adds no-op entries.
+reader learns that it is committed. So `Sender` adds a no-op entry, by listing the alarms.
 
 Invariant: a response of etcd never counts as a decision. Only the committed Raft log does. A Go
 that etcd confirms may have come after an Abort, and one that times out may still be committed.
@@ -46,9 +40,9 @@ _LIST_ALARMS = b""  # an AlarmRequest in which every field has its default
 class MigrationLog:
     """Follows the WAL after the index `after`, and keeps the state of the migration in `attempt`.
 
-    All attempts up to that index must have been aborted. `fence_alarms` are their alarms that were
-    not lifted yet. `is_stopped` tells a method that etcd has exited, so that an unreadable last
-    record is corruption, and not a write in progress.
+    All cutover attempts up to that index must have been aborted. `fence_alarms` are their alarms
+    that were not cleared yet. `is_stopped` tells a method that etcd has exited, so that an
+    unreadable last record is corruption, and not a write in progress.
 
     Errors of all methods: LogGapError, CorruptionError, OSError.
     """
@@ -77,8 +71,8 @@ class MigrationLog:
     def read_violation(self, fence: int, is_stopped: bool) -> str:
         """Reads to the end, and returns why kvnode must not start at this fence, or "".
 
-        Entries without a known commit count too. For example, this etcd stores a lift and is
-        killed. The leader may have committed the lift with that acknowledgement. A gap or
+        Entries without a known commit count too. For example, this etcd stores a Lift and is
+        killed. The leader may have committed the Lift with that acknowledgement. A gap or
         corruption also counts, because it may hide such an entry.
         """
         try:
@@ -113,7 +107,7 @@ def log_checksum(setup: Setup) -> str:
 def late_blocker(directory: MigrationDirectory, is_stopped: bool = False) -> str:
     """Returns why a member that has accepted the go must not serve after all, or "".
 
-    For example, kvnode did not come up, so the operator started etcd again and lifted its fence.
+    For example, kvnode did not come up, so the operator started etcd again and cleared its fence.
     kvnode's directory then lacks etcd's newest writes. Errors: KvnodeError, OSError.
     """
     record = directory.read(StageRecord)

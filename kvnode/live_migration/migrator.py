@@ -1,22 +1,22 @@
 """The migrator, `kvnode migrate --follow`: prepares one etcd member's replacement by kvnode.
 
-It imports a snapshot into a kvnode database, the *replica*, and then applies the entries of etcd's
-WAL as they are committed. That can go on for days. The cutover is a two-phase commit, whose
-messages are entries of the same Raft log:
+It imports a snapshot into the replica, and then applies the entries of etcd's WAL as they are
+committed. That can go on for days. The cutover is a two-phase commit, whose messages are entries of
+the same Raft log:
 
-    RollCall  It compares with etcd, and reports any *blocker*: a reason why it can't cut over.
+    RollCall  It compares with etcd, and reports any failed precondition.
     Fence     etcd refuses writes from here on. It makes the replica durable, and votes.
-    Abort     It asks etcd to lift the fence, and follows again.
-    Go        It stops etcd, and checks that nothing got past the fence. It then *releases* the
+    Abort     It asks etcd to clear the fence, and follows again.
+    Go        It stops etcd, and checks that nothing got past the fence. It then releases the
               replica to the node that waits on its directory, and exits.
 
 live_migration/protocol chooses each step, and this module carries it out. The migrator stores its
-*stage* before it acts on it, so it can be killed and started again at any point.
+stage before it acts on it, so it can be killed and started again at any point.
 
 Invariants:
-  1. The replica stays just before a fence until that attempt is aborted, so that kvnode starts
-     without the alarm. After an abort it applies the fence and all after it. etcd also logs the
-     writes that it refuses, and the replica needs the alarm to refuse the same ones.
+  1. The replica stays just before a fence until that cutover attempt is aborted, so that kvnode
+     starts without the alarm. After an abort it applies the fence and all after it. etcd also logs
+     the writes that it refuses, and the replica needs the alarm to refuse the same ones.
   2. Once the snapshot is imported, no step waits for a response of etcd. After a go, the other
      members stop, so no response may ever come.
   3. It votes only while a node waits, because a go would otherwise leave no store running. It
@@ -112,7 +112,7 @@ def follow(options: Options, client: Client, say: Say) -> None:
     directory = MigrationDirectory(options.data_dir)
     record = directory.maybe_read(StageRecord) or StageRecord()
     # Report a wrong stop program at once, unless an attempt is under way. etcd is then fenced, and
-    # this migrator may be needed to abort the attempt and lift the fence.
+    # this migrator may be needed to abort the attempt and clear the fence.
     must_check = record.stage == Stage.FOLLOWING and options.stop_command
     if must_check and (blocker := _unusable_stop_program(options.stop_command)):
         raise CallerError(blocker)
@@ -201,9 +201,9 @@ def _stop_etcd(options: Options, say: Say) -> None:
 def _check_again(options: Options, directory: MigrationDirectory, say: Say) -> None:
     """Stops an etcd that has come back since the cutover, for example after a reboot.
 
-    If its fence was lifted, it may be serving clients with newer data than the replica's. It is
+    If its fence was cleared, it may be serving clients with newer data than the replica's. It is
     then left running, and this raises CallerError. The WAL is read again after the stop, because
-    a lift may arrive until then.
+    a Lift may arrive until then.
     """
     has_come_back = is_running(*options.source_folders) and not directory.has_node()
     blocker = late_blocker(directory, is_stopped=not has_come_back)
@@ -307,7 +307,7 @@ class Migrator:
     def _apply_up_to(self, entry: EtcdEntry) -> None:
         """Applies an entry, after those that were held back under a fence (invariant 1).
 
-        With a fence at 100 and its lift at 110, the call for 110 applies 100 to 110.
+        With a fence at 100 and its Lift at 110, the call for 110 applies 100 to 110.
         """
         if self._record.stage != Stage.FOLLOWING:
             self._resume()  # first, because READY promises a replica that ends at the fence
@@ -337,10 +337,10 @@ class Migrator:
         return self._shadow_phase.blocker() or absent_node(self._directory)
 
     def _answer(self, check: RollCall) -> None:
-        """Answers at once, which shows the finisher that this migrator has caught up.
+        """Answers at once, which shows the coordinator that this migrator has caught up.
 
         The comparison and the node's checks run on threads. Until both have ended, the answer has
-        `has_compared` false, and the finisher asks again.
+        `has_compared` false, and the coordinator asks again.
         """
         self._comparer.request(check.since)
         comparison = self._shadow_phase.last_comparison
@@ -431,7 +431,7 @@ class Migrator:
         return Vote(self._record.fence, self._setup.member, machine.revision, state)
 
     def _vote(self) -> None:
-        """Repeats the vote until the WAL has it. If the finisher has died, proposes an abort, so
+        """Repeats the vote until the WAL has it. If the coordinator has died, proposes an abort, so
         that etcd does not stay fenced. That is safe, because an abort after a go is ignored."""
         if self._seconds_in_stage() > DECISION_SECONDS:
             self._sender.send(Abort(self._record.fence, "no decision came in time"))

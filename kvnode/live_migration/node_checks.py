@@ -1,9 +1,9 @@
 """Finds out, while etcd still serves, whether a node could take its place.
 
-The node can't simply try to start: etcd has its ports, and the *migrator*, which copies etcd's
-data, has its directory. But a start that fails after etcd's stop leaves both stores down. So this
-checks flags, folders, addresses and certificates, and connects to each other member's etcd as the
-node will later connect to its kvnode.
+The node can't simply try to start: etcd has its ports, and the migrator has its directory. But a
+start that fails after etcd's stop leaves both stores down. So this checks flags, folders, addresses
+and certificates, and connects to each other member's etcd as the node will later connect to its
+kvnode.
 
 An ordinary start only warns of a certificate that the other members will refuse, because the rest
 of the cluster serves meanwhile. In a migration all members change at once, so here it is an error.

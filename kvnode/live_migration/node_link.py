@@ -1,8 +1,7 @@
 """Asks the waiting node whether it could take etcd's place now.
 
-In a migration from etcd, `kvnode serve` starts early, and waits until etcd has stopped. A node that
-failed only then would leave both stores down. So the *migrator*, which prepares the node's data,
-asks first. A *blocker* is a sentence that says why the cutover can't begin, or "" if it can.
+A node that failed to start after etcd has stopped would leave both stores down. So the migrator
+asks first. The result is a sentence that names a failed precondition, or "" if there is none.
 
 A certificate or a firewall can change during a week of waiting, and a process can freeze. So the
 node repeats its checks for each connection to its Unix socket. It then sends three lines, and
@@ -39,7 +38,7 @@ def encode_answer(problem: str, quota_bytes: int) -> bytes:
 
 
 def absent_node(directory: MigrationDirectory) -> str:
-    """Returns a blocker if no node waits, or "". It does not block."""
+    """Returns a failed precondition if no node waits, or "". It does not block."""
     if directory.has_waiting_node():
         return ""
     return (

@@ -2,15 +2,14 @@
 
 All members must change from etcd to kvnode at the same entry, and the two stores must never both
 take writes, even if any program dies at any moment. That needs a two-phase commit. Its participants
-are the *migrators*: one beside each etcd member, which keeps a copy of the data for kvnode. Its
-coordinator is the *finisher*, `kvnode migrate --finish`.
+are the migrators.
 
 The programs put their messages into etcd's Raft log. `Attempt` is what its committed entries say,
-so all programs agree on its *phase*. `MemberStage` is the *stage* that one migrator has stored on
-its own disk. `next_step` combines the two.
+so all programs agree on its phase. `MemberStage` is the stage that one migrator has stored on its
+own disk. `next_step` combines the two.
 
-An attempt begins with the *fence*, an alarm under which etcd refuses writes. Every field called
-`fence` holds the index of that entry, and so names the attempt. For example:
+A cutover attempt begins with the fence. Every field called `fence` holds the index of that entry,
+and so names the attempt. For example:
 
     index  entry                  phase   each migrator then
     100    Fence                  FENCED  makes entries 1 to 99 durable, and stores READY
@@ -19,17 +18,17 @@ An attempt begins with the *fence*, an alarm under which etcd refuses writes. Ev
     105    Go(100)                GO      stores GO, stops etcd, reads on, and stores SWITCHED
     106    Abort(100), too late   GO
 
-An entry after the fence is a *fence violation* if it lifts the fence or gets past it, as a new user
-does. etcd may then have data that kvnode lacks.
+Some entries get past the fence, such as one that adds a user. Such an entry is a fence violation,
+and so is one that clears the fence. etcd may then have data that kvnode lacks.
 
 A member can miss the decision: its etcd crashes after entry 104, and the others stop theirs after
-105. The operator then copies the others' stages to it. Those are called *evidence*.
+105. The operator then copies the others' stages to it, as evidence.
 
 Invariants, which tests/unit/live_migration/test_model.py checks in every order of events:
   1. An attempt ends in GO or in ABORTED, whichever the WAL has first. GO needs an equal vote of
      every member.
-  2. A program lifts a fence only in the phase ABORTED. Each attempt has its own fence, so a delayed
-     request can't lift a later one.
+  2. A program clears a fence only in the phase ABORTED. Each attempt has its own fence, so a
+     delayed request can't clear a later one.
   3. A member cuts over only if its stopped etcd's WAL has no fence violation, committed or not. A
      committed entry is in the logs of a majority. So kvnode gets a quorum only if etcd has
      acknowledged no change after the fence. No evidence overrides this, because it can be old: the
@@ -100,7 +99,7 @@ class Informed:
 class Phase(Enum):
     OPEN = auto()  # there is no fence
     FENCED = auto()  # the votes are being collected
-    ABORTED = auto()  # until all fences are lifted
+    ABORTED = auto()  # until all fences are cleared
     GO = auto()  # forever
 
 
@@ -111,7 +110,7 @@ class Attempt:
     members: frozenset[int]
     phase: Phase = Phase.OPEN
     alarms: frozenset[int] = frozenset()
-    """The member IDs in the alarms of all raised fences. They have to be lifted after an abort."""
+    """The member IDs in the alarms of all raised fences. They have to be cleared after an abort."""
     fence: int = 0
     """The index of the entry that began the latest attempt."""
     votes: frozenset[Vote] = frozenset()
@@ -139,7 +138,8 @@ class Attempt:
             case Phase.OPEN, Fence(alarm):
                 return Attempt(self.members, Phase.FENCED, frozenset({alarm}), index)
             case Phase.FENCED | Phase.ABORTED, Fence(alarm) if alarm not in self.alarms:
-                # Two finishers ran at once. etcd takes writes again only when both alarms are gone.
+                # Two coordinators ran at once. etcd takes writes again only when both alarms are
+                # gone.
                 return replace(self._aborted("two attempts met"), alarms=self.alarms | {alarm})
             case _, Lift(alarm) if alarm in self.alarms:
                 lifted = replace(
@@ -183,7 +183,7 @@ class Attempt:
 
 
 def maybe_decision(attempt: Attempt, revision: int) -> Go | Abort | None:
-    """Returns what the finisher proposes once all have voted. `revision` is the fenced etcd's."""
+    """Returns the coordinator's proposal once all have voted. `revision` is the fenced etcd's."""
     if attempt.missing:
         return None
     if len(attempt.hashes) > 1:

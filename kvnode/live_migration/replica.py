@@ -45,8 +45,8 @@ from kvnode.storage.store import open_for_write
 RESERVE_BYTES = 512 * MIB
 """Left free on the disk: for etcd's next two segments, its growth, and one flush."""
 IMPORT_FACTOR = 2
-"""The room for an import, in sizes of its snapshot. Small values take a third more room than in
-etcd, and long keys twice as much."""
+"""The space for an import, in sizes of its snapshot. Small values take a third more space than
+in etcd, and long keys twice as much."""
 POLICY = FlushPolicy(seconds=5.0, memory_bytes=64 * MIB, pages_bytes=128 * MIB)
 FREED_RECORDS = 2000  # in one step of background work
 FIRST_SEGMENT_BYTES = 4 * MIB
@@ -113,7 +113,7 @@ class Replica:
 
     @property
     def fence_alarms(self) -> list[int]:
-        """The alarms of aborted cutover attempts that are not lifted yet, by member ID."""
+        """The alarms of aborted cutover attempts that are not cleared yet, by member ID."""
         return [member for kind, member in self.machine.alarms if is_attempt(kind, member)]
 
     @contextmanager

@@ -1,10 +1,8 @@
 """Collects the findings of a live migration's shadow phase, and reports them to the operator.
 
-The *shadow phase* is the time in which etcd still serves, and kvnode executes the same writes on a
-copy, the *replica*. It shows how far the replica lags, whether it differs from etcd, and whether
-the data or a request would meet a limit of kvnode. A *blocker* prevents the cutover, and a
-*warning* does not. The findings are kept in a file, for a restart and for
-`kvnode migrate --status`.
+The findings show how far the replica lags, whether it differs from etcd, and whether the data or a
+request would meet a limit of kvnode. A failed precondition prevents the cutover, and a warning does
+not. The findings are kept in a file, for a restart and for `kvnode migrate --status`.
 
 Invariant: a difference is stored, and blocks the cutover even if later writes hide it. Overwriting
 the key makes the stores equal again, but kvnode would still execute that kind of write differently.

@@ -1,20 +1,19 @@
 """Tells the operator where a migration from etcd stands, for `kvnode migrate --status`.
 
-A cutover raises the *fence*, an alarm that stops etcd's writes. The *migrator* on each machine then
-votes, and after the decision to go, it replaces its etcd with kvnode. If that is interrupted, both
-stores may be down, and starting the wrong one loses writes. So this module reads only files. It
-gives a *verdict*, which is the store that has to serve, and advice on how to get there.
+If a cutover is interrupted, both stores may be down, and starting the wrong one loses writes. So
+this module reads only files. It gives a verdict, which is the store that has to serve, and advice
+on how to get there.
 
 The verdict (live_migration/protocol) follows from three things:
 
     the stage     how far this machine's migrator has come
-    etcd's WAL    the decision, and any *fence violation*: a sign that etcd may have newer data
+    etcd's WAL    the decision, and any fence violation: a sign that etcd may have newer data
     the evidence  the stages of other machines, which the operator has copied from their output
 
 For example, this machine has voted, and its etcd has died before the decision. The verdict is
 "undecided". With the evidence that another machine has cut over, it becomes "kvnode".
 
-Invariant: it advises lifting the fence only if no kvnode can have had a quorum.
+Invariant: it advises clearing the fence only if no kvnode can have had a quorum.
 """
 
 import time
@@ -139,7 +138,7 @@ def read_status(directory: MigrationDirectory) -> MigrationStatus:
             attempt = log.attempt
     except (LogGapError, CorruptionError, OSError) as error:
         log_error = str(error)
-        # The missing entries may have lifted the fence.
+        # The missing entries may have cleared the fence.
         attempt = replace(attempt, violation=log_error)
     # Read the stage after the WAL, because the migrator may have voted meanwhile. An older stage
     # FOLLOWING, together with a go in the WAL, would look as if another directory had voted.

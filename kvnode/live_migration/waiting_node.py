@@ -1,8 +1,8 @@
 """Holds `kvnode serve` back until its migrator has cut over.
 
-In a migration from etcd, the *migrator* fills this node's data directory while etcd serves. It has
-*cut over* once it has stopped etcd, and has found that the directory lacks none of etcd's writes.
-Until then, the node polls the migrator's files, and answers whether it would be able to start.
+The migrator fills this node's data directory while etcd serves. It has cut over once it has stopped
+etcd, and has found that the directory lacks none of etcd's writes. Until then, the node polls the
+migrator's files, and answers whether it would be able to start.
 
 The node starts days before the cutover, with its real user, sandbox and settings. So a mistake in
 any of those shows while etcd still serves. And nothing has to start a unit or a pod during the
