@@ -1,28 +1,39 @@
-"""Admission, which every client request passes. It identifies the user and checks permissions.
+"""Identifies the user of each client request, and checks that user's permissions.
 
-Permissions on keys are checked where the request is executed: for reads, watches and leases in the
-snapshot that serves them (`use_snapshot`), and for writes in the state machine. Both use the rules
-in `_core/auth/grants`.
+The simple way is to look up the request's token in the database, read that user's roles, and refuse
+the request if they don't allow it. Three things complicate that.
+
+First, a lookup for each request is too slow, so users and permissions are cached. Expiring the
+cache after a while would not do: root could delete a user through one gateway, and another would
+still serve that user. So the applier publishes the auth epoch (base/auth_epoch) in the shared
+counter AUTH_EPOCH. It changes whenever users or roles do, or authentication is turned on or off. A
+gateway compares it for each message, and drops its caches if it has changed.
+
+Second, this member's database may lag behind another's. A client can log in at one member, and at
+once use its token at another, which has not applied the login yet. Refusing the unknown token would
+be wrong, and asking the leader before every request would be slow. So only a request that is about
+to be refused waits for a read index, and is checked again. Until then, its user is unresolved.
+
+Third, a permission can be revoked while a request waits, so a check at its arrival is not enough.
+Permissions on keys are therefore checked where the request is executed: for reads, watches and
+leases in the read snapshot that serves them (`use_snapshot`), and for writes in the state machine.
+Both use the rules in `_core/auth/grants`.
+
+A user is a number below USER_UNRESOLVED, and USER_NOBODY (0) has not logged in. The higher numbers
+stand for an unresolved user, a name that no user has (USER_UNKNOWN), an invalid token
+(USER_INVALID), and the node itself (USER_NODE). A request's `need` is the authorization that it
+requires (`Need` in base/codes).
 
 Python provides three callbacks:
 - `user_of(token, name)` returns the user of a token, or of a verified certificate's common name;
-  the other argument is b"". Results are cached in `logins` and `names` until the users change.
+  the other argument is b"". `Admission` caches the results until the users change.
 - `newest()` returns a reader whose snapshot includes all acknowledged writes, or an error code.
 - `on_change()` is called when users or roles have changed.
-
-A user is a number below USER_UNRESOLVED, and USER_NOBODY (0) has not logged in. The higher numbers
-are no users: an unresolved token (invariant 2), a name that no user has (USER_UNKNOWN), an invalid
-token (USER_INVALID), and the node itself (USER_NODE). A request's `need` is the authorization that
-it requires (`Need` in base/codes). The auth *epoch* changes with every change of users or roles,
-and when authentication is turned on or off. The applier publishes it in the shared counter
-AUTH_EPOCH.
 
 Invariants:
 1. With authentication off, a message costs a load of AUTH_EPOCH and a flag test, and a read two
    comparisons more.
-2. This member's database may lag behind another's, so a refused request is checked again after a
-   read index (`CallInput.park`). For example, a client logs in at one member, and at once uses the
-   token at another, which has not applied the login yet. Until then the user is *unresolved*.
+2. A request that fails a check is checked again after a read index (`CallInput.park`).
 3. A quarantined member cannot identify users. It reports its status to anyone and refuses the rest.
 4. No cached user or permission is older than a change that this member has acknowledged, through
    whichever gateway (`follow_epoch`).

@@ -8,7 +8,7 @@ large lists are found among many small gets.
 
 On average, one chance in `stride` is taken. The stride is 1 at the start of a period of a few
 seconds, and doubles after each 256 samples. So a light load is counted exactly, and a heavy one
-stays cheap. A get that is sampled at a stride of 64 has the *weight* 64: it stands for 64 gets.
+stays cheap. A get that is sampled at a stride of 64 has the weight 64: it stands for 64 gets.
 
 The gaps are random. With a fixed gap of 64, a client that alternates between two keys would only
 ever show one of them.

@@ -12,7 +12,7 @@ from kvnode.server.gateway.admission.request_outline cimport count_items, counts
 
 cdef enum:
     CLIENT_NAME_BYTES_MAX = 64
-    UNBOUND = 0  # no epoch has this number
+    UNBOUND = 0  # no rows version has this number
 
 cdef struct Totals:
     uint64_t reads
@@ -48,7 +48,7 @@ cdef inline void name_client(Client *client, kv_slice name) noexcept:
 cdef class LoadMeter:
     cdef readonly KeySampler keys
     cdef uint64_t rows_version
-    cdef set referenced  # what the clients of this epoch point to
+    cdef set referenced  # what the clients of this rows version point to
     cdef Totals unreported
     cdef dict user_names  # by number
     cdef object name_of, row_of, limit_of

@@ -3,18 +3,17 @@
 
 Every request passes `try_start` (in the .pxd), so a lookup in Python each time would be too slow.
 Instead, each connection's account has a `Client`, which caches pointers to its row of totals and to
-its limit. Setting them is called *binding*. Counting then takes two comparisons and a few
-additions.
+its limit. `bind` sets them. Counting then takes two comparisons and a few additions.
 
 The pointers go out of date when a new period starts or a limit changes. `unbind_all` then raises
-the meter's *epoch*, without visiting any connection. A client with an older epoch is bound again
-when it is next counted.
+the meter's `rows_version`, without visiting any connection. A client with an older version looks
+its pointers up again when it is next counted.
 
 Rows and limits belong to server/gateway/load, and outlive the connections. So a script that
 connects for each request adds to one row. That folder provides three callbacks:
 
 - `name_of(number)` returns a user's name, or "".
-- `row_of(label)` returns the Row for a *label*, which is (user, host, name).
+- `row_of(label)` returns the Row for a client label, which is (user, host, name).
 - `limit_of(user, host)` returns a RateLimit, or None.
 
 Invariants:
@@ -110,7 +109,7 @@ cdef class LoadMeter:
             if limit is not None:
                 client.limit = <void *> limit
         # Limits are set by a user's name. If that is not cached, the lookup above has missed the
-        # user's limit. So stay unbound, and the next request learns the name and looks again.
+        # user's limit. So don't cache the result. The next request learns the name and looks again.
         cdef bint has_name = user == USER_NOBODY or user in self.user_names
         client.rows_version = self.rows_version if has_name else <uint64_t> UNBOUND
         return 0

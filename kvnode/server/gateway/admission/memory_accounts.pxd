@@ -35,14 +35,14 @@ cdef enum Queue:
     VALUE_WRITES  # their responses can contain stored values; also all native writes
     QUEUES
 
-# Why a write is not proposed yet. gateway/write_scheduler returns the first reason that it finds.
+# Why a write is not proposed yet. writes/write_scheduler returns the first reason that it finds.
 cdef enum WaitReason:
     NO_WAIT
     WAIT_EARLIER_WRITE  # an earlier write of its client waits in the same queue
     WAIT_ESTIMATE  # the memory for its deletes and its response has not been estimated yet
     WAIT_WRITE_WINDOW  # the write window is full, or its client has its share of it
     WAIT_RANGE_SCANS  # the open writes have too many scans
-    WAIT_UNREAD_OUTPUT  # its client or the gateway has no room for the response
+    WAIT_UNREAD_OUTPUT  # its client or the gateway has no memory for the response
 
 # Copies of the thresholds that C code reads. config/memory_plan explains each.
 cdef struct Thresholds:
@@ -60,7 +60,7 @@ cdef struct RequestHandle:
     uint8_t kind  # of a native request
     uint8_t wait_reason  # the last WaitReason that delayed a write
     uint32_t account
-    uint32_t conn  # the writer defines the meaning of conn, generation and id
+    uint32_t conn  # the writer defines the meaning of conn, reuse_count and id
     uint32_t reuse_count
     uint32_t id
     uint32_t size  # of the request, in bytes
@@ -80,7 +80,7 @@ cdef struct WriteSize:
     uint64_t memory  # in all processes of the node, with the copies of the response
     uint64_t response
 
-# How far gateway/write_estimates has got with a write. It starts as all zeros.
+# How far writes/write_estimates has got with a write. It starts as all zeros.
 cdef struct WriteEstimate:
     WriteSize size  # the result
     size_t batch_at  # where the current Txn of a batch starts
@@ -98,7 +98,7 @@ cdef struct WaitingRequest:
     cpp_bool needs_estimate  # the write's `estimate` is not complete yet
     cpp_bool returns_values  # of a write
     int scans  # the key ranges in a write
-    double deadline  # of a write (gateway/deadlines)
+    double deadline  # of a write (context/deadlines)
     uint64_t turn  # in which a write began to wait
     WriteEstimate estimate
     vector[uint8_t] body
@@ -121,7 +121,7 @@ cdef cppclass Account:
     uint64_t served_turn  # the last one in which work was charged to it
     uint64_t write_turn  # the last one in which a waiting write was served
     uint64_t write_bytes  # of its open writes
-    int running_reads  # long reads that don't wait for room
+    int running_reads  # long reads that don't wait for memory
     bint starved  # it is in MemoryAccounts.starved
     linked_list[WaitingRequest] waiting[<int> QUEUES]
     size_t waiting_count  # in all queues
@@ -143,7 +143,7 @@ cdef class MemoryAccounts:
     cdef vector[Account *] table
     cdef vector[uint32_t] free_numbers
     cdef vector[Account *] waiting_accounts  # accounts with waiting requests
-    cdef vector[Account *] starved  # accounts with a stream that has got no room at all
+    cdef vector[Account *] starved  # accounts with a stream that may queue nothing
     cdef readonly object budget
     cdef Thresholds limits
     cdef vector[int64_t] unread_max  # by Output
@@ -167,9 +167,9 @@ cdef class MemoryAccounts:
     cdef int idle_ticks  # for which `paused` has not moved
     cdef int64_t upload_bytes  # the messages of the admitted AccountHolders
     cdef int64_t read_bytes  # of all clients
-    cdef int64_t whole_bytes  # the part of out_bytes that whole responses take
-    cdef bint whole_waits  # a whole response waits, because the others take its room
-    cdef int64_t ceiling  # for unsent responses; it rises above their pool if they stall
+    cdef int64_t whole_bytes  # the part of out_bytes that fully buffered responses take
+    cdef bint whole_waits  # a fully buffered response waits for the memory of the others
+    cdef int64_t ceiling  # a temporary limit for unsent responses, raised if they stall
     cdef int stalled_ticks  # since a large response was admitted
     cdef int64_t reserved_bytes  # for the responses of the open writes
     cdef bint reservation_waits  # a write waits for those to end, and no other may overtake it

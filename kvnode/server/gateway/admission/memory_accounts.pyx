@@ -2,37 +2,41 @@
 """Counts the memory that a gateway holds for each client, and decides which clients must wait.
 
 A client can send faster than the Raft log commits, or ask for responses and never read them. Either
-would fill the gateway's memory. So each connection has an *account*, whatever its protocol. The
-protocol *charges* it for each byte that it holds, and refunds the byte when it is freed. Before it
-takes more, it asks here for a *verdict*: GO, WAIT or REFUSE.
+would fill the gateway's memory. The simple remedy is to count. Each protocol charges the client's
+account for every byte that it holds, and refunds the byte when it is freed. Before it takes more,
+it asks here for a decision: GO, WAIT or REFUSE.
 
-Something large waits until there is room, and small calls pass it. Only a client that goes on
-asking is refused. With the default limits:
+The obvious rule would be to refuse everything above a limit. But etcd serves large bursts, and its
+clients handle a refusal badly: a Go watch ends for good. So a large message waits for memory, and
+small calls pass it. Only a client that goes on asking is refused.
 
-- A client has 64 MiB for its requests, and 64 MiB for its unread output. In one shared pool,
-  waiting requests would take the room that their own responses need.
-- The kinds of its output stop one after the other, 8 MiB (`unread_step`) apart: RangeStreams at 24
-  MiB unread, watches at 32, large reads at 40, writes that return values at 48, and small calls at
-  56. So a program that neglects a watch can still read and write through the same connection.
-- The gateway is *tight* when all clients together hold 213 MiB. Large requests then take turns
-  (`wait_if_congested`). It is *full* at 640 MiB. Clients above an equal share then get no more
-  output.
-- Large responses wait while 160 MiB are unsent (`admit_response`). One that is sent only when it is
-  *whole* gets all its memory at once (`admit_whole`). A write reserves that memory before it is
-  proposed (`admit_write_response`).
+Waiting complicates things, because whoever waits may hold the memory that others wait for:
 
-Two more states are set from outside. The gateway is *overloaded* while too many requests are in
-execution, which counts as tight. It is *exhausted* while the measured size of the process is at the
-limit, which counts as full. That covers what libzmq and OpenSSL allocate without being charged.
+- A client's waiting requests could take the memory that their own responses need. So an account
+  counts requests and unread output separately, and each has its own limit.
+- A program may neglect a watch, and still read and write through the same connection. With one
+  limit for all output, the unread events would block those calls. So each kind of output has its
+  own threshold (`for_output`). Watches stop early, which leaves memory for reads and writes.
+- A thousand connections could each send half of a large put. The memory would be used up, and no
+  put could run. So under memory pressure, large requests take turns (`wait_if_congested`).
+- Large responses wait while too much output is unsent (`admit_response`). Most are then sent in
+  chunks. One that must be fully buffered gets all its memory at once (`admit_whole`), so that it
+  never holds a part while it waits for the rest. A write can't wait once it has run, so it reserves
+  the memory for its response before it is proposed (`admit_write_response`).
+- A client that has stalled may never free its memory. So whoever has waited long enough is admitted
+  anyway, at a low rate (`admit_next`, `move_ceiling`).
 
-docs/internals/memory.md has all rules, and config/memory_plan all thresholds. It is not
+At the hard limit, clients above an equal share get no more output. The accounts can't see what
+libzmq and OpenSSL allocate. So `memory_monitor` measures the process, and sets `exhausted`.
+
+docs/internals/memory.md has all rules, and config/memory_plan all thresholds. This module is not
 thread-safe.
 
 Invariants:
   1. `in_bytes` and `out_bytes` are 0 once a client is gone and its requests have ended.
   2. A number is reused only when no RequestHandle can be charged to it any more (`refs`).
   3. NODE_ACCOUNT belongs to the node itself and has no limit.
-  4. An admitted request or whole response never waits for another client's memory.
+  4. An admitted request or fully buffered response never waits for another client's memory.
 """
 
 from collections import OrderedDict
@@ -61,7 +65,7 @@ cdef enum:
     FIRST_CALL_NS = 1000000000  # a new connection has this long before it counts as idle
     MEASURE_NS = 2000000
     RESUME_MAX = 16  # paused connections that a tick resumes after congestion
-    STALLED_TICKS = 10  # after these, the ceiling for large responses rises
+    STALLED_TICKS = 10  # after these, the temporary limit for large responses rises
     OVERDRAFT_TICKS = 50  # in this many, large requests that wait in vain gain one `overdraft`
     UNKNOWN_MESSAGE_BYTES = 4 << 20  # the default limit of a JSON body
 
@@ -80,10 +84,10 @@ cdef inline int64_t unread_bytes(const Account *account, Output output) noexcept
 
     A revision or a write's response is queued whole, however large. If an unread revision of 60 MiB
     counted in full, even a put would wait until the program reads its watch. So a stream counts as
-    one `unread_step` at most, and the other 52 MiB are its *excess*.
+    one `unread_step` at most. The bytes above that cap, here 52 MiB, are in `stream_excess`.
 
-    The excess of a unary response is left out only for small calls. Large output can safely wait
-    for it, because gRPC libraries read a unary response without the program's help.
+    A unary response is capped in this way only for small calls. Large output can safely wait for
+    it, because gRPC libraries read a unary response without the program's help.
     """
     cdef int64_t excess = account.stream_excess + (account.unary_excess if output == SMALL else 0)
     return account.out_bytes - excess
@@ -230,7 +234,7 @@ cdef class MemoryAccounts:
         assert self.holders.issuperset(self.paused), "a closed connection is paused"
 
     def connection_labels(self) -> list:
-        """Returns a label (load/load_meter) for each connection. It has the latest user."""
+        """Returns a client label (gateway/load) for each connection. It has the latest user."""
         cdef AccountHolder holder
         return [
             self.load.label(&holder.account.client, holder.account.client.user)
@@ -243,7 +247,7 @@ cdef class MemoryAccounts:
         cdef Account *account = self.table.at(number)
         return self.load.label(&account.client, user)
 
-    # --- verdicts -------------------------------------------------------------------------------
+    # --- decisions ------------------------------------------------------------------------------
 
     cdef void set_overloaded(self, bint overloaded) noexcept:
         self.overloaded = overloaded
@@ -261,23 +265,23 @@ cdef class MemoryAccounts:
         return 0
 
     cdef Decision for_gateway(self) noexcept nogil:
-        """Returns the verdict on the whole gateway. WAIT: memory is tight. REFUSE: it is full."""
+        """Returns WAIT under memory pressure, REFUSE at the hard limit, and otherwise GO."""
         if self.exhausted or self.held_bytes() > self.pools.full:
             return REFUSE
         return WAIT if self.overloaded or self.held_bytes() > self.pools.tight else GO
 
     cdef Decision for_execution(self, int64_t n) noexcept nogil:
-        """Returns the verdict on reading any request, while those in execution take n bytes."""
+        """Returns the decision on reading any request, while those in execution take n bytes."""
         if n > self.limits.executing_max:
             return REFUSE
         return WAIT if n > self.limits.executing else GO
 
     cdef bint above_share(self, int64_t n) noexcept nogil:
-        """Whether the gateway is full, and n bytes exceed an equal share of it."""
+        """Whether the gateway is at its hard limit, and n bytes exceed an equal share."""
         return self.for_gateway() == REFUSE and n > self.equal_share()
 
     cdef Decision for_request(self, const Account *account) noexcept nogil:
-        """Returns the verdict on a client's next request. WAIT: slow the client down."""
+        """Returns the decision on a client's next request. WAIT: slow the client down."""
         cdef int64_t held = max(account.in_bytes, unread_bytes(account, SMALL))
         if account.number == NODE_ACCOUNT:
             return GO
@@ -290,18 +294,18 @@ cdef class MemoryAccounts:
         return WAIT if held > self.limits.client_busy else GO
 
     cdef Decision for_output(self, const Account *account, Output output) noexcept nogil:
-        """Returns the verdict on a client's next output of this kind: GO or WAIT."""
+        """Returns the decision on a client's next output of this kind: GO or WAIT."""
         cdef int64_t unread = unread_bytes(account, output)
         if account.number == NODE_ACCOUNT:
             return GO
         if output <= STREAM and account.out_bytes > self.limits.unread_real:
-            # `unread` leaves out the excess. Four watches with a revision of 300 MiB each would
+            # `unread` caps each stream. Four watches with a revision of 300 MiB each would
             # count as 32 MiB, and fill the gateway. So the real size has a limit too.
             return WAIT
         return WAIT if unread >= self.unread_max[<int> output] or self.above_share(unread) else GO
 
     cdef Decision for_read(self, const Account *account) noexcept nogil:
-        """Returns the verdict on starting a client's next read.
+        """Returns the decision on starting a client's next read.
 
         REFUSE means that too many of its requests wait already.
         """
@@ -316,11 +320,11 @@ cdef class MemoryAccounts:
         return REFUSE if account.in_bytes > self.limits.native_waiting else WAIT
 
     cdef bint may_hold_writes(self, const Account *account) noexcept nogil:
-        """Whether there is memory to *hold* the client's writes until the write window has room.
+        """Whether there is memory to let the client's writes wait for the write window.
 
-        A held write is charged to its client, whose next calls would be refused at the limit. A
-        proposed write counts as in execution, where too many first pause the reading of sockets. A
-        native client (`is_ordered`) needs no such relief. It stops sending at its *credit*, the
+        A waiting write is charged to its client, whose next calls would be refused at the limit.
+        A proposed write counts as in execution, where too many first pause the reading of sockets.
+        A native client (`is_ordered`) needs no such relief. It stops sending at its credit, the
         bytes of unanswered requests that its protocol allows.
         """
         cdef bint is_busy = account.in_bytes > self.limits.client_busy and not account.is_ordered
@@ -329,18 +333,18 @@ cdef class MemoryAccounts:
     cdef int64_t upload_room(self, const Account *account) noexcept nogil:
         """Returns the bytes of uploads above which a client may start no further one.
 
-        An *upload* is a large request that is still arriving (http2/request_windows). If the result
+        An *upload* is a large request that is still arriving (grpc/request_windows). If the result
         is negative, the client may not start even one.
         """
         if account.in_bytes > self.limits.uploads and account.waiting_count:
             return -1  # its earlier requests have not even started, so more would only pile up
-        # A room of 0 still allows one request at a time, so that a tight gateway makes progress.
+        # A result of 0 still allows one request at a time, so that uploads make progress.
         return self.limits.uploads if self.for_gateway() == GO else 0
 
     cdef int64_t slots(self) noexcept nogil:
         """Returns the number of unary calls that a connection may have open.
 
-        Each takes one *slot*. Further calls wait in http2/call_queue.
+        Each takes one slot. Further calls wait in grpc/call_queue.
         """
         cdef int64_t memory = self.limits.client
         if self.for_gateway() != GO:
@@ -362,12 +366,11 @@ cdef class MemoryAccounts:
         return STREAM_ROOM
 
     cdef bint take_starved(self, bint is_timer) noexcept nogil:
-        """Returns whether all streams without room should ask again.
+        """Returns whether all streams that may queue nothing should ask again.
 
-        A stream normally asks when its own output is read. A *starved* one got no room because of
-        other output, and may have none of its own, so nothing would wake it. Waking visits every
-        stream of the gateway. So it waits for the timer, unless a client has read most of its
-        output.
+        A stream normally asks when its own output is read. But one that is blocked by other output
+        (`starved`) may have none of its own, so nothing would wake it. Waking visits every stream
+        of the gateway. So it waits for the timer, unless a client has read most of its output.
         """
         cdef bint has_caught_up, is_due = False
         for account in self.starved:
@@ -397,11 +400,11 @@ cdef class MemoryAccounts:
         return self.for_output(account, LARGE_READ) == GO and admit_to_pool(self)
 
     cdef bint admit_whole(self, const Account *account, uint64_t size) noexcept nogil:
-        """The same for a response that takes all its memory at once.
+        """The same for a fully buffered response, which takes all its memory at once.
 
-        The ceiling alone would let slow clients fill the gateway with those. So beyond their pool,
-        a response must fit. If it doesn't, later ones wait too, until `start_whole_queue`. A stream
-        of smaller ones would otherwise keep it waiting.
+        `move_ceiling` alone would let slow clients fill the gateway with those. So beyond their
+        pool, a response must fit. If it doesn't, later ones wait too, until `start_whole_queue`. A
+        series of smaller ones would otherwise keep it waiting.
         """
         if <int64_t> size <= self.limits.small or account.number == NODE_ACCOUNT:
             return True
@@ -418,9 +421,9 @@ cdef class MemoryAccounts:
     cdef bint admit_write_response(self, uint64_t size) noexcept nogil:
         """Returns whether a write may reserve memory for a large response, and be proposed now.
 
-        That response is whole on every port. So beyond the pool for responses, it must fit, as in
-        `admit_whole`. But gRPC clients that never read may keep that room for ever. So it is also
-        admitted once no write has been for long enough, by the same measure as in `admit_next`.
+        That response is fully buffered on every port. So beyond the pool for responses, it must
+        fit, as in `admit_whole`. But gRPC clients that never read may keep that memory for ever. So
+        the write also passes if none has made a reservation for long enough, as in `admit_next`.
         """
         if self.reserved_bytes:  # a sole write always passes this check
             self.reservation_waits |= self.reserved_bytes + <int64_t> size > reservations_max(self)
@@ -439,13 +442,14 @@ cdef class MemoryAccounts:
         return self.held_bytes() + promised + n <= self.pools.reservable
 
     cdef void move_ceiling(self) noexcept nogil:
-        """Makes a little room if responses have stalled, because their clients may never read.
+        """Raises the limit for unsent responses a little if they have stalled.
 
         Suppose that stopped clients hold all 160 MiB for unsent responses. No other client would
-        ever get a large response. So after 100 ms in which none was admitted, the *ceiling* is set
-        5 MiB above what is unsent. A client that does read can use that room again and again.
+        ever get a large response. So after 100 ms in which none was admitted, a temporary limit
+        (`ceiling`) is set 5 MiB above what is unsent. A client that does read can use those 5 MiB
+        again and again.
 
-        While responses flow, the ceiling sinks at the same pace. Otherwise short stalls would add
+        While responses flow, that limit sinks at the same pace. Otherwise short stalls would add
         up until it limits nothing.
         """
         cdef int64_t step = self.pools.overdraft
@@ -519,7 +523,7 @@ cdef class MemoryAccounts:
     cdef int admit_next(self) except -1:
         """Lets the first paused connection finish its message, if that fits.
 
-        Stalled clients may keep the room for ever. So the message is also admitted once it has
+        Stalled clients may keep the memory for ever. So the message is also admitted once it has
         waited long enough, which overdraws the memory by about 1% per second at most.
         """
         if not self.paused or self.overloaded:
@@ -592,7 +596,7 @@ cdef class MemoryAccounts:
         account.waiting_count -= 1
 
     cdef void start_turn(self, vector[Account *] &taken) noexcept nogil:
-        """Starts a turn, and moves the backlogged accounts to `taken`.
+        """Starts a turn, and moves the waiting accounts to `taken`.
 
         Pass each of them to `put_back`.
         """
@@ -626,7 +630,7 @@ cdef class MemoryAccounts:
     cdef void start_write(
         self, RequestHandle *ref, bint returns_values, uint32_t reserved
     ) noexcept nogil:
-        """Counts a write, and reserves room for its response. `end_write` must follow.
+        """Counts a write, and reserves memory for its response. `end_write` must follow.
 
         reserved: the bytes that `has_spare_room` or `admit_write_response` has allowed, or 0.
         """
@@ -787,7 +791,7 @@ cdef class AccountHolder:
         """Returns whether the rest of a message of `size` bytes must wait. `resume()` then follows.
 
         If 1,000 connections each sent half of a large put, they would fill the memory, and no put
-        could run. So in a tight gateway they queue up. An *admitted* connection may finish its
+        could run. So under memory pressure they queue up. An admitted connection may finish its
         message, and `message_done` then admits the next.
         """
         cdef MemoryAccounts accounts = self.accounts

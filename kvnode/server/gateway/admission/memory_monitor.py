@@ -1,12 +1,9 @@
 """Keeps a gateway's measured memory within --max-all-clients-bytes.
 
-Each client has an *account*, which is charged for the requests and responses held for it.
-
-The accounts (`admission/memory_accounts`) make clients wait long before this limit. But
-libzmq, OpenSSL and the WebSocket library allocate on their own, and hostile input can cost
-them many times its size. So this module measures the process. At the limit, it disconnects the
-clients with the largest accounts. docs/internals/memory.md lists what a client can make the gateway
-allocate.
+The accounts (`memory_accounts`) make clients wait long before this limit. But libzmq, OpenSSL and
+the WebSocket library allocate on their own, and hostile input can cost them many times its size. So
+this module measures the process. At the limit, it disconnects the clients with the largest
+accounts. docs/internals/memory.md lists what a client can make the gateway allocate.
 """
 
 import asyncio

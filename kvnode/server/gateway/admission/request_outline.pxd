@@ -122,7 +122,7 @@ cdef inline bint is_plain_txn(kv_slice txn) noexcept nogil:
 cdef inline bint is_small_write(int kind, kv_slice body) noexcept nogil:
     """Whether a write is cheap, whatever the store holds.
 
-    It is short and *plain*: it names only single keys, and neither returns nor copies a value.
+    It is short, names only single keys, and neither returns nor copies a value.
 
     Such a write may release a lock that other clients need. So a rate limit lets it overtake, while
     its client is still throttled for a large read. A put with prev_kv is not plain, because its

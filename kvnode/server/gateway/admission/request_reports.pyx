@@ -2,7 +2,7 @@
 """Passes ended requests to responses/request_log, which selects and logs them.
 
 Invariants:
-  1. Unless all requests are wanted, one that succeeds costs no Python call.
+  1. A request that succeeds costs no Python call, unless the log wants every request.
   2. A request's body is copied only if the request is logged.
 """
 
