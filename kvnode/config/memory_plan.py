@@ -1,11 +1,23 @@
 """Divides a node's memory among its buffers. docs/guides/size-a-node.md has examples.
 
-The processes themselves take a fixed amount. If the rest is too small for all buffers at their
-usual sizes, each of them shrinks by the same factor. `GatewayBudget` divides the clients' part.
-That part grows with the number of gateways, but only into memory that the other buffers leave free.
+With plenty of memory, there is nothing to decide. The processes themselves take a fixed amount
+(`fixed_bytes`), and each buffer has its usual size (`BufferSizes`).
+
+A small machine or a memory limit complicates that. Keeping the usual sizes would work until a burst
+fills the buffers, and the kernel then kills the node. Shrinking them in proportion to the whole
+memory would fail too, because the processes don't shrink. So the memory plan subtracts the fixed
+amount first, and shrinks all buffers by the same factor, until they fit into the rest even if all
+are full at once.
 
 For example, the processes of a node with one gateway and without TLS take 80 MiB. A limit of 512
 MiB leaves 432 MiB for buffers that usually take 2,136 MiB, so each gets about a fifth of its size.
+
+Several gateways complicate it again. A request is served by one gateway, so each needs as much
+memory for its clients as a sole gateway. But multiplying the clients' part before shrinking would
+take memory from all other buffers. So that part grows only into memory that they leave free.
+Memtables may grow into some of what is still free after that (`table_growth_within`).
+
+`GatewayBudget` turns one gateway's share into the thresholds at which its clients wait.
 """
 
 from typing import NamedTuple
@@ -83,10 +95,13 @@ class GatewayBudget:
     `total` is the memory for all clients, and `client` that for one connection. `deletes` is the
     memory for a delete, or 0 without a memory limit.
 
-    A gateway *charges* each client for its requests and its unread output. Near a limit, large work
-    waits, and at the limit it is refused. Libraries take memory that nobody is charged for. So a
-    *guard* also measures the growth of the process, and *evicts* (disconnects) the largest clients.
+    A gateway charges each client for its requests and its unread output. Near a limit, large work
+    waits, and at the limit it is refused. Libraries take memory that nobody is charged for. So
+    the memory monitor also measures the growth of the process, and disconnects the largest clients.
     The thresholds are separate caps, and don't add up to `total`.
+
+    The thresholds for a client's unread output lie one `unread_step` apart. For example, a watch
+    that nobody reads stops at four steps. Large reads stop only at five, so they still run.
 
     docs/internals/memory.md has the rules. `make data-rewrite` copies each threshold and its
     comment into the reference.
@@ -124,7 +139,7 @@ class GatewayBudget:
         self.sorts = min(total * 5 // 8, 256 * MIB)
         # Above this, sorts run one at a time, so that each can finish.
         self.parallel_sorts = self.sorts // 8
-        # The events of one revision, which can't be split. The guard evicts nobody for this much.
+        # The events of one revision, which can't be split. Nobody is disconnected for this much.
         self.revision = min(total * 3 // 4, deletes // 3 if deletes else total)
         # One delete; 0 for no limit. It may take all the memory that the buffers would.
         self.deletes = deletes
@@ -152,7 +167,7 @@ class GatewayBudget:
         self.unread_step = min(client, total // 4) // 8
         # At this much unread output of a client, its RangeStreams wait.
         self.unread_range_streams = 3 * self.unread_step
-        # Its watches wait. Each kind stops a step after the last, which therefore can't block it.
+        # Its watches wait. This is below the next thresholds, so reads and writes still run.
         self.unread_streams = 4 * self.unread_step
         # Its large reads wait.
         self.unread_reads = 5 * self.unread_step
