@@ -15,8 +15,8 @@ cdef class CallInput:
     cdef MemoryAccounts accounts
     cdef Admission admission
     cdef uint64_t max_message_bytes
-    cdef dict parked  # messages by (number, generation); None: half-close
-    cdef public object on_parked  # called with (number, generation); it must lead to `unpark`
+    cdef dict parked  # messages by (number, reuse_count); None: half-close
+    cdef public object on_parked  # called with (number, reuse_count); it must lead to `unpark`
     cdef dict held  # a deque of messages by stream number; None: half-close
 
     cdef void on_metadata(self, Stream *stream, kv_slice name, kv_slice value) noexcept

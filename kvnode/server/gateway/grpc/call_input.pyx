@@ -2,8 +2,8 @@
 """Passes the input of gRPC calls to their methods.
 
 It assembles a stream's bytes into messages, and decompresses them. A message then passes its
-client's rate limit (where it may be *held*) and admission (where it may be *parked*), and reaches
-its method. Invalid input ends the call with grpc-go's status and text.
+client's rate limit, which may throttle it (`hold_message`), and admission, which may park it. Then
+it reaches its method. Invalid input ends the call with grpc-go's status and text.
 
 A message starts with a 5-byte prefix: u8 compressed, u32 big-endian length.
     00 00 00 00 02 08 01        the message 08 01
@@ -14,8 +14,7 @@ finishes or is reset.
 Invariants:
   1. A message that admission refuses is parked first, because this member's database may lag behind
      what the client has seen elsewhere. It is refused only if it fails again after a read index.
-     A *read index* is the leader's commit index, and this member waits until it has applied it.
-  2. Before that, a rate limit may hold a message back. The stream's later messages then wait too.
+  2. Before that, a rate limit may throttle a message. The stream's later messages then wait too.
 """
 
 import zlib
@@ -54,7 +53,7 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.refusals import report_limit
 
 cdef enum:
-    PARKED_BYTES = 64  # the cost of a parked or held message besides its bytes
+    PARKED_BYTES = 64  # the cost of a parked or throttled message besides its bytes
     GZIP_WBITS = 31  # makes zlib expect gzip's header
     GZIP_PIECE_BYTES = 4096  # small, because zlib copies the input that follows each member
     BEARER_BYTES = 7  # of "Bearer "
@@ -133,7 +132,7 @@ cdef class CallInput:
                 value = kv_slice(value.p + BEARER_BYTES, value.n - BEARER_BYTES)
             stream.has_token = True
             # `identify` uses only what this member knows now. A token that it doesn't know leaves
-            # the user *unresolved*, and `unpark` gets the final answer from `resolve`.
+            # the user unresolved, and `unpark` gets the final answer from `resolve`.
             stream.user = self.admission.identify(token=bytes_of(value), name=b"")
         if stream.route.wants_metadata or is_unresolved(stream.user):
             add_metadata(stream, name, value)
@@ -215,7 +214,8 @@ cdef class CallInput:
         if not stream.route.raw and 0 < stream.input.n < size:
             return self.streams.refuse(stream, GRPC_INTERNAL, b"unexpected EOF")
         if stream.route.client_streams:
-            # The half-close must not overtake held messages, so None stands for it in their queue.
+            # The half-close must not overtake throttled messages, so None stands for it in their
+            # queue.
             return self.hold_message(stream, None) if stream.held else self.end_input(stream)
         if stream.input.n == 0:
             return self.streams.refuse(
@@ -319,8 +319,8 @@ cdef class CallInput:
             self.held[stream.call.number] = deque()
             self.streams.on_held(stream)
         elif message is not None and stream.account.in_bytes > self.accounts.limits.rate_limited:
-            # Messages that wait behind a held one are not in the rate limit's queue, so they need
-            # their own bound. `rate_limited` is three quarters of the memory for a client's
+            # Messages that wait behind a throttled one are not in the rate limit's queue, so they
+            # need their own bound. `rate_limited` is three quarters of the memory for a client's
             # requests. The rest stays free for its keep-alives.
             return self.streams.refuse_with_code(stream, CODE_RATE_LIMITED)
         self.streams.charge(stream.call, PARKED_BYTES + len(message or b""))
@@ -331,11 +331,11 @@ cdef class CallInput:
         return self.streams.alive(call)
 
     def refuse_held(self, CallHandle call) -> None:
-        """Ends an open call whose held message has reached its deadline."""
+        """Ends an open call whose throttled message has reached its deadline."""
         self.streams.refuse_with_code(self.streams.find(call), CODE_RATE_LIMITED)
 
     def resume_held(self, CallHandle call) -> None:
-        """Passes on the first held message of an open call, and those that may follow at once."""
+        """Passes on the first throttled message of an open call, and those that may follow now."""
         cdef Stream *stream = self.streams.find(call)
         cdef bytes message
         messages = self.held[call.number]

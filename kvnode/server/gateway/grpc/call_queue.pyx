@@ -1,11 +1,11 @@
 # distutils: language = c++
-"""Lets the calls of a burst wait as the bytes that arrived, before nghttp2 sees them.
+"""Queues the calls of a burst as unparsed bytes, before nghttp2 sees them.
 
 An open call is charged 2.5 KiB, and a small get that waits here about 150 bytes. The connection
 can't just stop reading, because the window updates that its responses need arrive after the burst.
 So do its keep-alives. These frames, and all others of open calls, overtake the queue.
 
-A connection has a limited number of *slots*, 4,096 by default, and a unary call takes one until it
+A connection has a limited number of slots, 4,096 by default, and a unary call takes one until it
 ends, unless its job is to wait, like Lock. While no slot is free, new calls are queued. All input
 passes `next_piece`, which returns the bytes that nghttp2 may parse now. This module reads only the
 header of a frame, and leaves all validation to nghttp2:

@@ -19,7 +19,7 @@ cdef enum:
     GRPC_UNAVAILABLE = 14
     GRPC_CODES = 17
 
-# Identifies a stream. Later streams reuse the number with a higher generation.
+# Identifies a stream. Later streams reuse the number with a higher reuse count.
 cdef struct CallHandle:
     uint32_t number
     uint32_t reuse_count

@@ -1,11 +1,11 @@
 """The two abstract classes that connect gRPC streams with the code that serves them.
 
-A method, such as Watch, implements MethodHandler, and gets *upcalls* for what its client does. It
-answers with *downcalls* into a CallTransport. So one implementation serves HTTP/2, JSON and native
+A method, such as Watch, implements MethodHandler, whose callbacks report what its client does. It
+answers through the methods of a CallTransport. So one implementation serves HTTP/2, JSON and native
 streams. Everything runs on the gateway's event loop.
 
 Invariants:
-  1. After on_gone or finish, no upcall names that call again.
+  1. After on_gone or finish, no handler callback names that call again.
   2. SharedBytes never change once they have been passed to `send_shared`.
 """
 
@@ -44,7 +44,7 @@ cdef void shared_drop(SharedBytes *shared) noexcept:
 cdef class CallTransport:
     """The streams of a gateway, as their methods see them.
 
-    Each of these downcalls does nothing if the stream is gone.
+    Each of these methods does nothing if the stream is gone.
     """
 
     cdef bint alive(self, CallHandle call) noexcept:
@@ -149,7 +149,7 @@ cdef class CallTransport:
 cdef class MethodHandler:
     """Serves the calls of one or more gRPC methods.
 
-    In each of these upcalls, `method` is the number that the method was routed with.
+    In each of these callbacks, `method` is the number that the method was routed with.
     """
 
     cdef int on_open(self, CallHandle call, int method) except -1:

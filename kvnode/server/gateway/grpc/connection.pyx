@@ -1,19 +1,16 @@
 # distutils: language = c++
 """Schedules the reads and writes of a gateway's HTTP/2 connections.
 
-This is the top layer of the gRPC server, above the protocol (`session`). It does no I/O itself:
-`ports/listener` owns the sockets and passes their bytes to a `Connection`, and
-each turn of the gateway calls `Http2.flush`, which writes to the asyncio transports. It is not
-thread-safe.
+This is the top layer of the gRPC server, above the protocol (`session`). It does no I/O itself.
+`ports/listener` owns the sockets, and passes their bytes to a `Connection`. Each turn of the
+gateway calls `Http2.flush`, which writes to the asyncio transports. It is not thread-safe.
 
-An *upcall* tells a method, such as Watch, about its call: on_space, for example, says that a full
-stream accepts output again. A connection's *account* counts its memory. Asked for more, the
-accounts answer GO, WAIT or REFUSE. *Work* is a count of CPU cost, in units of about 100 ns.
-QUEUE_WORK is the amount that all clients together get from one kind of job in a turn (shared/work).
+CPU cost is counted in units of work (shared/work). QUEUE_WORK is the amount that all clients
+together get from one kind of job in a turn.
 
 Invariants:
-  1. nghttp2 is never re-entered. Upcalls run inside it with `busy` set, which makes `flush` do
-     nothing. The next flush writes their output.
+  1. nghttp2 is never re-entered. Handler callbacks run inside it with `busy` set, which makes
+     `flush` do nothing. The next flush writes their output.
   2. A flush writes at most about WRITE_BYTES to a connection, and nothing while its transport is
      paused. The data ahead of a small response is therefore bounded by that amount, the transport's
      limit and the kernel's (TCP_NOTSENT_LOWAT, set by the listener).
@@ -44,7 +41,7 @@ cdef enum:
     READ_BYTES = 262144
     SHORT_READ_BYTES = 16384  # for a connection that may have to pause
     WRITE_BYTES = 262144
-    # For writes while memory is full. An event exists once, but each transport keeps a copy of its
+    # For writes at the hard limit. An event exists once, but each transport keeps a copy of its
     # last write. For 800 watchers that don't read, full writes would take 200 MiB.
     SHORT_WRITE_BYTES = 16384
     SCRATCH_KEEP = 1048576  # bytes; a larger write buffer is freed after the flush
@@ -162,7 +159,7 @@ cdef class Http2(InProcessStreams):
         self.request_flush()
 
     cpdef bint flush(self) except? True:
-        """Writes queued output, also to calls from within this process, and makes on_space upcalls.
+        """Writes queued output, also to calls from within this process, and calls on_space.
 
         Returns True if output is left for another flush, which has then been requested.
         """
@@ -183,7 +180,7 @@ cdef class Http2(InProcessStreams):
         finally:
             self.busy = False
             kv_buf_trim(&self.scratch, SCRATCH_KEEP)
-        # A new allowance of work begins, and the deferred input gets it first (invariant 5).
+        # A new allowance of work begins, and the unread input gets it first (invariant 5).
         self.input_work = 0
         while self.unread_connections and self.input_work < QUEUE_WORK:
             (<Connection> self.unread_connections.pop(0)).resume_input()
@@ -229,7 +226,7 @@ cdef class Http2(InProcessStreams):
     cdef int on_held(self, Stream *stream) except -1:
         """A rate limit delays this call. It gives up its slot, so that keep-alives can start.
 
-        A connection's *slots* limit its open calls. While none is free, new ones wait (call_queue).
+        A connection's slots limit its open calls. While none is free, new ones wait (call_queue).
         """
         if stream.conn != NULL:
             (<Http2Session> stream.conn).queue.set_slot(stream, NO_SLOT)
@@ -274,7 +271,7 @@ cdef class Http2(InProcessStreams):
         """Calls `Http2Session.receive` with the connection's share of the work (invariant 5)."""
         cdef uint64_t before = work_done()
         if self.input_work >= QUEUE_WORK:
-            # This turn's work is used up. All input stays in `unread`, and the caller defers it.
+            # This turn's work is used up. All input stays in `unread`, and the caller queues it.
             return True
         cdef uint64_t share = QUEUE_WORK // (len(self.unread_connections) + 1)
         self.busy = self.reading = True
@@ -347,7 +344,7 @@ cdef class Connection(SessionOwner):
         """Does nothing: the constructor has received the transport."""
 
     def get_buffer(self, size_hint):
-        # While memory is tight, only a connection that may finish a large message reads much.
+        # Under memory pressure, only a connection that may finish a large message reads much.
         if self.http2.accounts.for_gateway() != GO and not self.holder.admitted:
             return self.http2.short_buffer
         return self.http2.buffer
@@ -395,7 +392,7 @@ cdef class Connection(SessionOwner):
         # Any input shows that the client is alive, so it counts as the answer to a keep-alive ping.
         self.ping_sent_us = 0
         cdef kv_slice rest = kv_slice(p, n)
-        # New input must not overtake deferred input. In that case, all of it is deferred too.
+        # New input must not overtake unread input. In that case, all of it waits too.
         cdef bint failed = self.unread is None and not http2.receive(self.session, &rest)
         if failed:
             # The input is not HTTP/2, or nghttp2 is out of memory. No error can be sent.
@@ -461,9 +458,9 @@ cdef class Connection(SessionOwner):
             or self.unread is not None
             or (self.write_paused and self.session.must_slow_down() and not in_burst)
         )
-        # `reserved` is the size of the large requests that are arriving. While memory is tight,
-        # such connections take turns, or half-received requests could fill it and none would
-        # finish.
+        # `reserved` is the size of the large requests that are arriving. Under memory pressure,
+        # such connections take turns, or half-received requests could fill the memory and none
+        # would finish.
         cdef int64_t reserved = self.session.windows.reserved
         if reserved > SHORT_READ_BYTES:
             pause = pause or self.holder.wait_if_congested((<object> self).throttle, reserved)

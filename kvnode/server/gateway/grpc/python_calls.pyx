@@ -147,7 +147,7 @@ cdef class PythonCall:
 
 
 cdef class PythonMethod(MethodHandler):
-    """Adapts the upcalls of one method to its Python handler."""
+    """Adapts the handler callbacks of one method to its Python handler."""
 
     cdef Streams streams
     cdef str path

@@ -1,20 +1,21 @@
 # distutils: language = c++
 """Flow control for the requests of one HTTP/2 connection: a client with many large ones waits.
 
-In HTTP/2, a client may send only as many bytes as the server has allowed: its *flow-control
-window*. Each stream has one, and so has the connection. A client that starts 1,000 puts of 1 MiB
+In HTTP/2, a client may send only as many bytes as the server has allowed: its flow-control
+window. Each stream has one, and so has the connection. A client that starts 1,000 puts of 1 MiB
 sends a little of each in turn. With open windows, it would reach its memory limit before any put is
 complete.
 
-A gRPC message starts with its length. So the gateway *reserves* the whole message, and only then
+A gRPC message starts with its length. So the gateway reserves the whole message, and only then
 extends the window to its end. By default about 16 of those puts arrive at once, and the others wait
-in the client. Meanwhile, streams start with a *narrow* window of 2 KiB instead of 1 MiB. That is
+in the client. Meanwhile, streams start with a reduced window of 2 KiB instead of 1 MiB. That is
 enough for a small request.
 
 Invariants:
   1. A stream's window covers the rest of a large message only after that message is reserved.
-  2. A connection makes no further reservation above the room that the accounts give it.
-  3. While streams wait for a reservation, all windows are narrow, so that only small requests pass.
+  2. A connection makes no further reservation above what the accounts allow it (`upload_room`).
+  3. While streams wait for a reservation, all windows are reduced, so that only small requests
+     pass.
   4. If calls are queued too (`call_queue`), they get no window until they start. A client sends a
      little on each call in turn, so thousands of large requests would all be incomplete at once.
   5. The data of queued calls never uses up the part of the connection's window that open calls
@@ -39,7 +40,7 @@ cdef void grant(nghttp2_session *session, Stream *stream, int64_t position) noex
 
 
 cdef void give_own_window(nghttp2_session *session, Stream *stream) noexcept:
-    """Gives a started call a narrow window that does not depend on the initial one.
+    """Gives a started call a reduced window that does not depend on the initial one.
 
     An initial window of 0 is meant for queued calls, but HTTP/2 applies it to all streams.
     """
@@ -95,7 +96,7 @@ cdef class RequestWindows:
     cdef void reserve(self, nghttp2_session *session) noexcept:
         """Reserves the messages of the oldest waiting streams."""
         cdef int64_t room = self.holder.accounts.upload_room(self.holder.account)
-        # The last reservation may exceed the room, so a room of 0 allows one message at a time.
+        # The last reservation may exceed the limit, so a limit of 0 allows one message at a time.
         while not self.waiting.empty() and self.reserved <= room:
             stream = stream_of(session, dereference(self.waiting.begin()))
             self.end_reservation(stream)

@@ -2,7 +2,7 @@
 """Hands a stream's response to nghttp2: its headers, the sizes of its DATA frames, its trailers.
 
 nghttp2 pulls a response: whenever flow control allows a frame, it asks `size_data` for its size. A
-stream without queued bytes is *deferred*, and nghttp2 stops asking until `submit_output` resumes
+stream without queued bytes is deferred, and nghttp2 stops asking until `submit_output` resumes
 it. All this runs while the gateway writes to its connections. The caller copies the bytes of each
 frame itself, which saves a copy into nghttp2's buffer.
 

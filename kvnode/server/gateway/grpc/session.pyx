@@ -8,8 +8,7 @@ nghttp2 reports a call's headers (`request_headers`), its data (`CallInput.feed`
 Responses queue up in the stream. The next flush submits the stream to nghttp2, which sizes each
 DATA frame as flow control allows (`response_frames`) and then has it copied (`send_data`).
 
-A connection has 4,096 *slots* by default. A unary call takes one until it ends, and while none is
-free, new calls wait as unparsed bytes.
+While the connection has no free slot, new calls wait as unparsed bytes in `call_queue`.
 
 Invariants:
   1. Above the connection's memory limit calls are refused, and a client that keeps calling without
@@ -533,7 +532,7 @@ cdef class Http2Session:
         self.owner.request_write()
 
     cpdef int reset_stream(self, int32_t stream_id, uint32_t code=NGHTTP2_INTERNAL_ERROR) except -1:
-        """Sends RST_STREAM on an existing stream. No upcall follows."""
+        """Sends RST_STREAM on an existing stream. No handler callback follows."""
         stream_of(self.handle, stream_id).phase = CALL_RESET
         nghttp2_submit_rst_stream(self.handle, NGHTTP2_FLAG_NONE, stream_id, code)
         return self.owner.request_write()

@@ -89,7 +89,7 @@ cdef cppclass CallState:
     ResponsePhase response
     Slot slot
     bint blocked  # the method is waiting for on_space
-    bint delivering  # an upcall is reading `input`
+    bint delivering  # a handler callback is reading `input`
     bint parked  # its messages are waiting for a read index
     bint held  # its messages are waiting for a rate limit
     bint has_started  # one of its messages has passed the rate limit
@@ -110,7 +110,7 @@ cdef cppclass CallState:
     int64_t granted  # the sum of the window updates
     int64_t body_end  # a web request's Content-Length
     int64_t reserved  # the size of the large message that it may complete, or 0
-    bint has_own_window  # it was given a narrow window besides `granted`
+    bint has_own_window  # it was given a reduced window besides `granted`
     bint wants_window  # in RequestWindows.waiting
 
 cdef cppclass Stream(CallState):

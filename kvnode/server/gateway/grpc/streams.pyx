@@ -5,16 +5,15 @@ This is the lowest layer of the gRPC server. It deals in messages and statuses. 
 them over HTTP/2, and `python_calls` within the process. It is not thread-safe. `call_input` passes
 a call's input to its method. The method's output waits in the stream until a flush takes it.
 
-An *upcall*, such as on_open, tells a method about its call (`calls`). CallPhase in stream_state.pxd
-shows a call's life cycle. `is_open` holds until the call finishes or is reset. A *long message* has
-its size announced first, and is then supplied in chunks, as for a large Range. `long_left` counts
-the bytes that it still lacks.
+CallPhase in stream_state.pxd shows a call's life cycle. `is_open` holds until the call finishes or
+is reset. A method may announce the size of a long message first, and then supply it in chunks, as
+for a large Range. `long_left` counts the bytes that the message still lacks.
 
 Invariants:
-  1. A stream's output is one queue of segments. Its own bytes are in `out`, and shared bytes are
-     referenced. `queued` is their total.
-  2. A stream is full when it has queued the room that the accounts give it. on_space follows once
-     three quarters of that room are free.
+  1. A stream's output is one queue of byte ranges (`segments`). Its own bytes are in `out`, and
+     shared bytes are referenced. `queued` is their total.
+  2. A stream is full when it has queued as much as the accounts allow it. on_space follows once
+     three quarters of that capacity are free.
   3. Everything that a stream holds is charged to its client's account until it is released.
   4. on_gone follows on_open exactly once, unless the method calls `finish` first.
 """
@@ -175,7 +174,7 @@ cdef class Streams(CallTransport):
         cdef Stream *stream
         self.has_leader = has
         if not has and end_streams:
-            for i in range(self.streams.size()):  # an upcall may add streams
+            for i in range(self.streams.size()):  # a callback may add streams
                 stream = self.streams[i]
                 is_running = stream.phase == CALL_RUNNING
                 if is_running and stream.needs_leader and not is_unary(stream.route):
@@ -194,7 +193,7 @@ cdef class Streams(CallTransport):
     def end_streams(self, int status, str text not None) -> None:
         """Ends the client-streaming calls, such as watches, which never end by themselves."""
         cdef Stream *stream
-        for i in range(self.streams.size()):  # an upcall may add streams
+        for i in range(self.streams.size()):  # a callback may add streams
             stream = self.streams[i]
             is_running = stream.phase == CALL_RUNNING
             if is_running and stream.route.client_streams and not stream.route.raw:
@@ -258,8 +257,8 @@ cdef class Streams(CallTransport):
         self.count_queued(stream, -<int64_t> stream.queued)
         self.accounts.count_in(stream.account, -stream.charged - <int64_t> stream.input.n)
         clear_buffers(stream, KEEP_BYTES if self.unused.size() < KEEP_STREAMS else 0)
-        # This keeps the generation. It also keeps `touched` and `unblocked`, because the stream may
-        # still be in those lists.
+        # This keeps the reuse count. It also keeps `touched` and `unblocked`, because the stream
+        # may still be in those lists.
         memset(<CallState *> stream, 0, sizeof(CallState))
         self.deadlines_us[stream.call.number] = UINT64_MAX
         self.unused.push_back(stream)
@@ -323,7 +322,7 @@ cdef class Streams(CallTransport):
     cdef void count_queued(self, Stream *stream, int64_t n) noexcept:
         """Adds n to `queued`, and tells the account how much of it is beyond one `unread_step`.
 
-        The accounts leave that excess out, so that one huge message can't stop small calls.
+        The accounts leave that part out, so that one huge message can't stop small calls.
         """
         cdef int64_t beyond = <int64_t> stream.queued - self.accounts.limits.unread_step
         cdef int64_t excess = max(beyond + n, 0) - max(beyond, 0)
@@ -520,7 +519,7 @@ cdef class Streams(CallTransport):
         return 0 if self.unblocked.empty() else self.request_flush()
 
     cdef bint notify_space(self) except -1:
-        """Makes the on_space upcalls that are due. Returns whether any were."""
+        """Makes the on_space callbacks that are due. Returns whether any were."""
         cdef vector[Stream *] due
         self.unblock_starved(is_timer=False)
         due.swap(self.unblocked)
