@@ -2,10 +2,11 @@
 
 Besides etcd's modes there is `size`, which compacts only when the old versions of keys take too
 much space. The schedule then gives the highest revision that is old enough, and `HistoryMeter`
-finds how much of that has to go.
+finds how far the compaction must go to free enough space.
 
-It runs in each member's first gateway and compacts only while the member leads. The request goes
-through the Raft log like a client's. A restarted gateway starts recording revisions from scratch.
+This module runs in each member's first gateway and compacts only while the member leads. The
+request goes through the Raft log like a client's. A restarted gateway starts recording revisions
+from scratch.
 """
 
 import asyncio

@@ -5,15 +5,15 @@ has the usual priority: at nice 10, a login on a busy host took longer than etcd
 Logins wait in `login_queue`. New passwords, which only root can set, don't wait for them.
 
 etcd's Go client logs in for each stream that it opens, so a restart makes all clients log in at
-once. A password that bcrypt has accepted is therefore remembered, as a *proof*: a keyed digest of
-the password and the user's stored hash.
+once. Passwords that bcrypt has accepted are therefore cached (`Proofs`). The cache holds only a
+keyed digest of the password and the user's stored hash.
 
 Invariants:
   1. A wrong password and an unknown user take the same time.
-  2. Only hashes leave this module, never passwords or proofs.
-  3. A proof is consulted only when a login's turn has come and a thread is free. A miss then takes
-     that thread for a whole check, even if its client leaves. Otherwise an attacker could recognize
-     a wrong guess by the lack of a quick answer, without waiting for bcrypt.
+  2. Only hashes leave this module, never passwords or cached digests.
+  3. The cache is consulted only when a login's turn has come and a thread is free. A miss then
+     takes that thread for a whole check, even if its client leaves. Otherwise an attacker could
+     recognize a wrong guess by the lack of a quick answer, without waiting for bcrypt.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ COST_DEFAULT = 10
 COST_MIN = 4
 COST_MAX = 31
 PROOFS_MAX = 16_384  # 3 MiB
-STEP_SECONDS = 0.005  # for proven logins, in one iteration of the loop
+STEP_SECONDS = 0.005  # for logins found in the cache, in one iteration of the loop
 
 Cancel = Callable[[], object]
 
@@ -46,7 +46,7 @@ class Proofs:
     def __init__(self) -> None:
         self.key = secrets.token_bytes(32)
         self.digests: OrderedDict[bytes, bytes] = OrderedDict()
-        """The proofs by the digest of their stored hash, the least recently used first."""
+        """The cached digests by the digest of their stored hash, the least recently used first."""
 
     def _digests_of(self, attempt: LoginAttempt) -> tuple[bytes, bytes]:
         stored = hmac.digest(self.key, attempt.stored or b"", "sha256")

@@ -11,7 +11,7 @@ logins share the last one. A token says only who the user is, and no client can 
 
 Invariants:
   1. Using a token only sets a flag. Each gateway looks a token up once, and again after each change
-     to users or roles, which starts a new *epoch*.
+     to users or roles, which starts a new auth epoch.
   2. A gateway caches only tokens that were recently used there.
 """
 

@@ -1,8 +1,8 @@
 """Reads users and roles from this member's database.
 
 A key is one byte for the kind of record, and then a name or a number. Logins and tokens refer to a
-user by a *number*, which is never reused. A new password brings a new number, which invalidates the
-earlier logins. `_core/auth/records` has the layouts.
+user by the user number (`_core/auth`), so a new password invalidates them. `_core/auth/records` has
+the layouts.
 """
 
 from typing import NamedTuple

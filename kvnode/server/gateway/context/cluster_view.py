@@ -1,7 +1,7 @@
 """A gateway's view of the cluster: the leader and the members, as consensus reports them.
 
 A gateway serves clients, and only the consensus process talks to the other members. Its reports
-also have the *format in force*: the version of the encoding that all members must write.
+also have the format in force: the version of the encoding that all members must write.
 """
 
 from math import inf

@@ -1,7 +1,7 @@
 """A gateway's read access to the database. The requests of a turn share a snapshot if they can.
 
-A *turn* is one iteration of the event loop, and a *snapshot* is a read transaction. A *generation*
-is one file of the database. A defragmentation or a repair replaces it with the next.
+A snapshot here is a read snapshot (`_core/storage`), not a copy of the database. This module also
+follows the database from one generation to the next, after a defragmentation or a repair.
 
 Invariants:
   1. A snapshot is released at the end of its turn, so an idle gateway pins no pages.

@@ -11,7 +11,7 @@ cdef class Deadlines:
         double stall_seconds_max
         double long_stall_end  # when the gateway continued after its last long stall
         double running_at  # when the gateway was last seen running
-        double old_input_age  # the requests in the sockets may be this old; 0 without a backlog
+        double old_input_age  # the requests in the sockets may be this old; 0 without old input
         double old_input_since
         double last_result_at
         double results_since  # since then, no pause between two results has exceeded the timeout

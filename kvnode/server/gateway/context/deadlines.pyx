@@ -7,9 +7,10 @@ keys would be gone. So each request gets a deadline, after which it is no longer
 A deadline is a time on the machine's monotonic clock, in seconds. It is one request timeout after
 the gateway has read the request. Two cases need more care:
 
-  - The gateway has not read its sockets for a while, for example because it was frozen. A request
-    in them may have failed long ago, so all count as that old until this *backlog* has been read.
-    With a timeout of 7 s, a request has 2 s left after a freeze of 5 s, and none after one of 7 s.
+  - The gateway has not read its sockets for a while, for example because it was frozen. The callers
+    behind this old input may have given up long ago. So every request counts as having waited since
+    the gateway stopped reading, until the sockets are empty. With a timeout of 7 s, a request has 2
+    s left after a freeze of 5 s, and none after one of 7 s.
   - A request has waited in one of the gateway's queues. If results kept arriving, the cluster is
     only busy, and the timeout counts from the last result. Otherwise the end of a burst that takes
     20 s would time out on a healthy cluster.
@@ -109,7 +110,7 @@ cdef class Deadlines:
         self.old_input_since = self.clock()
 
     def maybe_end_old_input(self, work_before, int idle_iterations) -> None:
-        """Ends the backlog once the sockets are empty. Until then, it schedules itself again.
+        """Stops expecting old input once the sockets are empty. Until then, it schedules itself.
 
         A fixed time would not do, because thousands of connections take seconds to read. Reading a
         request counts as work. So the sockets count as empty once several iterations of the event

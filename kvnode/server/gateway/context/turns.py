@@ -1,6 +1,6 @@
 """Schedules a gateway's turns and background work, and holds its start-up and shutdown hooks.
 
-The callbacks of sockets mostly queue requests. A *turn* then handles all of them together, so that
+The callbacks of sockets mostly queue requests. A turn then handles all of them together, so that
 many writes share one proposal, and many reads one snapshot. To *drain* is to finish the accepted
 requests before the gateway stops.
 """

@@ -1,16 +1,16 @@
-"""Asks all gateways of the cluster for their load, and answers such questions.
+"""Asks all gateways of the cluster for their load, and answers the queries of other gateways.
 
 Each gateway knows only its own clients. `kvnode top` can't ask them all itself: the kernel chooses
 a connection's gateway, and a client often reaches only a load balancer. So the gateway that gets
-the request sends it to every member, and collects the answers of their gateways. That is a
-*load query*.
+the request sends it to every member, and collects the answers of their gateways.
 
 A query may also set or lift a rate limit. Its frames pass through consensus
 (server/consensus/load_query_router), but not through the Raft log. So it needs no quorum, and works
 when the cluster is too overloaded to commit anything.
 
 Invariants:
-  1. A query ends after ANSWER_SECONDS at the latest. Its response names who has not answered.
+  1. A query ends after ANSWER_SECONDS at the latest. Its response names those that have not
+     answered.
   2. A gateway starts one query per PAUSE_SECONDS, and equal requests share one. Rate limits
      ignore queries, so this bounds what a flood of them costs the cluster.
 """

@@ -4,20 +4,20 @@ A limited client waits in a queue. It gets an error only if that is full, or a w
 
 A limit works like two token buckets. Each is kept as the time until which it is used up:
 
-  - The *count* (`count_until`) advances by 1 / `rate` seconds for each request.
-  - The *backlog* (`throttled_until`) also advances for bytes and work. The cost of a read is known
-    only afterwards, so it delays the requests after it. 16 KiB count as one request: at a rate of
-    10, a list of 1,600 KiB makes the next read wait for 10 s.
+  - The *count bucket* (`count_until`) advances by 1 / `rate` seconds for each request.
+  - The *cost bucket* (`throttled_until`) also advances for bytes and work. The cost of a read is
+    known only afterwards, so it delays the requests after it. 16 KiB count as one request: at a
+    rate of 10, a list of 1,600 KiB makes the next read wait for 10 s.
 
 Suppose that this client holds a lock. Its keep-alives are never limited. If its unlock waited for
 those 10 s, so would all clients that need the lock, although they have no limit. So a *small
-write*, a short put or delete of single keys, has its own queue and waits only for the count. All
-other requests wait for both.
+write*, a short put or delete of single keys, has its own queue and waits only for the count
+bucket. All other requests wait for both.
 
 Invariants:
   1. The requests of a limit start in the order of their arrival, whatever their connection. But a
-     small write overtakes those that wait for the backlog, and takes turns with those that don't.
-     It never overtakes a write of its own *pipeline*, which is a native connection. Such a client
+     small write overtakes those that wait for the cost bucket, and takes turns with those that
+     don't. It never overtakes a write of its own native connection (`pipeline`). Such a client
      sends writes without waiting for responses, and relies on their order.
   2. A request whose client has given up is not charged.
   3. When a limit ends, all its requests start.
@@ -81,7 +81,7 @@ class _Held(NamedTuple):
     deadline: float
     arrival_number: int
     pipeline: int
-    """0 unless it is a write in a pipeline."""
+    """0 unless it is a write of a native connection."""
 
 
 class _Queue:
@@ -163,7 +163,7 @@ class RateLimit:
         return [held.label for held in self.small_writes.requests + self.others.requests]
 
     def charge(self, items: int = 0, size: int = 0, work: int = 0) -> None:
-        """Add a number of requests, of bytes, and of units of work to the backlog."""
+        """Add a number of requests, of bytes, and of units of work to the cost bucket."""
         cost = items + size / limits.RATE_LIMIT_UNIT_BYTES + work / limits.RATE_LIMIT_UNIT_WORK
         self.throttled_until = self._advance(self.throttled_until, cost)
 
@@ -185,7 +185,7 @@ class RateLimit:
     def schedule_login(self) -> float:
         """Return the seconds until a login is answered.
 
-        Logins are spaced by the rate, but wait for neither the count nor the backlog. etcd's Go
+        Logins are spaced by the rate, but wait for neither token bucket. etcd's Go
         client logs in for each new stream, including that of its keep-alives.
         """
         now = self.loop.time()
@@ -284,7 +284,7 @@ class RateLimit:
     def _charge_start(self, queue: _Queue, items: int, size: int) -> None:
         self.last_served = queue
         self.count_until = self._advance(self.count_until, 1)
-        # Small writes don't add to the backlog. They don't wait for it, so at the full rate it
+        # Small writes don't add to the cost bucket. They don't wait for it, so at the full rate it
         # would grow as fast as it drains, and the other queue would never be due.
         if queue is self.others:
             self.charge(items, size)

@@ -1,10 +1,9 @@
 """The recent load of one gateway, and its report. `admission/load_meter` does the counting.
 
 `kvnode top` shows which clients and keys cause the load. Clients are counted exactly, with a row
-for each *label*: a user, an address, and the name that the client gives itself. Keys are too many
-for that, so they are estimated from samples.
+for each client label. Keys are too many for that, so their load is estimated from samples.
 
-Every 5 s, a new *period* starts with an empty table. A report covers it and the one before, which
+Every 5 s, a new period starts with an empty table. A report covers it and the one before, which
 is the last 5 to 10 s. So one report gives rates, and no row ever has to be evicted.
 
 Invariants:

@@ -1,8 +1,8 @@
 """Decides when clients are refused, for all protocols.
 
 A member serves only its status in three cases:
-  - It is in *quarantine*: its corrupt database is being replaced.
-  - Its quarantine is *pending*, because no leader can repair it yet.
+  - It is in quarantine: its corrupt database is being replaced.
+  - Its quarantine is pending, because no leader can repair it yet.
   - It has been removed from the cluster.
 
 A learner also serves serializable reads, as in etcd. If it is about to be promoted, it serves

@@ -1,15 +1,16 @@
 """Takes a gateway through the removal or the promotion of its member, without failing a request.
 
-The leader announces either change with a notice (server/consensus/membership/notices).
+The leader announces either change with a membership-change notice
+(server/consensus/membership/notices).
 
-  - Before a removal, the gateway *pauses*: it holds new writes back, and confirms the notice once
-    the earlier ones have their results. When the member learns of its removal, the held writes have
-    never left the gateway. They are refused with REMOVED, and their clients try another member.
+  - Before a removal, the gateway holds new writes back. It confirms the notice once the earlier
+    ones have their results. When the member learns of its removal, the new writes have never left
+    the gateway. They are refused with REMOVED, and their clients try another member.
   - Before a promotion, the gateway stops refusing requests as a learner's. So it already serves
     when the promotion is acknowledged.
 
-If the change is not made, both end by themselves. The member's own flags say when, so that no
-notice can stop its writes for long.
+If the change is not made, the gateway returns to normal after a timeout. That timeout comes from
+the member's own flags, so that no notice can stop its writes for long.
 """
 
 import asyncio

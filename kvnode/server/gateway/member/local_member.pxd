@@ -1,4 +1,4 @@
-"""C types for member.py."""
+"""C types for local_member.py."""
 
 cimport cython
 

@@ -1,8 +1,8 @@
 """This member, as the handlers of all protocols see it.
 
 It has few rules of its own. It answers questions from the database and from the counters that the
-node's processes share, and passes requests to the part of the gateway that serves them. A member in
-*quarantine* has a corrupt database that is being replaced, so nothing here reads it then.
+node's processes share, and passes requests to the part of the gateway that serves them. Nothing
+here reads the database during a quarantine, because it is corrupt then.
 """
 
 from __future__ import annotations

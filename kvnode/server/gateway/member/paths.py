@@ -1,10 +1,9 @@
 """Creates the parts that hold a request from its admission to its response.
 
-*Admission* identifies the user, and decides whether the request may run. The `dispatcher`
+Admission identifies the user, and decides whether the request may run. The `dispatcher`
 validates it. A write then waits in the `scheduler` until it may start, in the `proposer` until its
-batch is sent to consensus, and in `proposals` until it has a result.
-*Accounts* count the memory that each client holds, and `writers` send the responses in each
-protocol.
+batch is sent to consensus, and in `proposals` until it has a result. The accounts count the memory
+that each client holds, and `writers` send the responses in each protocol.
 
 None of them has a socket or a thread, so the simulator uses them as they are.
 """

@@ -1,8 +1,8 @@
 """Opens a gateway's own session, and reports when the gateway is ready.
 
 etcd's clients have no sessions, so the gateway numbers their writes in its own. That lets it resend
-a write without the risk of executing it twice. Each run of the process, an *incarnation*, opens a
-new session through the Raft log.
+a write without the risk of executing it twice. Each process incarnation (`net`) opens a new session
+through the Raft log.
 
 Invariant: an incarnation's session is registered before the first write of a client is accepted.
 """

@@ -1,1 +1,4 @@
-"""Accepts the connections of clients, and connects each protocol to the request paths."""
+"""Accepts the connections of clients, and connects each protocol to the request paths.
+
+Start with `client_ports`, which creates the other parts. `listener` accepts the connections.
+"""

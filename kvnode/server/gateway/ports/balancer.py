@@ -1,14 +1,14 @@
 """Spreads the connections of clients evenly over the gateways of a node.
 
 All gateways accept from the same listening sockets, and the first to wake up would take a whole
-burst. So a gateway *defers* while another has fewer connections: it leaves the new one in the
-kernel's queue, and looks again after DEFER_SECONDS. Connections are compared by the memory that is
-charged for them.
+burst. So while another gateway has fewer connections, a gateway leaves the new one to it (`defer`).
+The connection stays in the kernel's accept queue, and the gateway looks again after DEFER_SECONDS.
+Connections are compared by the memory that is charged for them.
 
 Invariants:
-  1. The gateway with the fewest connections never defers.
-  2. After DEFERRALS_MAX deferrals to a gateway that reports no progress, that gateway is ignored
-     until it reports some. So a frozen or dead gateway delays new connections only once.
+  1. The gateway with the fewest connections never leaves one to another.
+  2. A gateway that was left a connection DEFERRALS_MAX times, and has reported no progress, is
+     ignored until it reports some. So a frozen or dead gateway delays new connections only once.
 """
 
 from collections.abc import Sequence
@@ -30,7 +30,7 @@ class _OtherGateway:
     progress_slot: int
     progress: int = 0
     deferrals: int = 0
-    """How often this gateway has deferred to it since `progress` changed."""
+    """How often this gateway has left it a connection since `progress` changed."""
 
 
 class ConnectionBalancer:

@@ -5,8 +5,8 @@ connection's first bytes. HTTP/2 goes to `grpc/connection` and HTTP/1.1 to `http
 As in etcd, HTTP/2 requests that are not gRPC calls are served only with TLS. A connection to the
 native port goes to `native/connector`.
 
-Memory is *charged* to an *account* for each client. The gateway's *session* lets it resend writes
-safely. It can't open in a *quarantine*, while a corrupt database is being replaced.
+The gateway needs its own session before it accepts writes (`member/readiness`). That session can't
+open during a quarantine.
 
 Invariants:
   1. No client is accepted before the gateway's session is open, except to be refused in quarantine.
@@ -16,7 +16,7 @@ Invariants:
   4. The data queued ahead of a small response is bounded: one turn's write in the transport, and
      UNSENT_BYTES in the kernel. The transport pauses as soon as it holds data, which is charged.
   5. A connection is charged from the moment it is accepted. While the accounts can't make room for
-     another, new ones wait in the kernel's backlog. The metrics port accepts them anyway.
+     another, new ones wait in the kernel's accept queue. The metrics port accepts them anyway.
   6. New certificate files apply to new connections. Existing ones stay open.
 """
 
@@ -154,7 +154,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         return TlsTransport(handshake, self, buffer, record_bytes, accounts)
 
     def _check_memory(self) -> None:
-        """Note that the client's handshake is under way, and end it if memory is exhausted."""
+        """Note that the client's handshake is under way, and end it at the memory limit."""
         self.in_handshake = True
         self.holder.accounts.maybe_measure()
         is_reserved = self.sock in self.listener.reserve

@@ -4,14 +4,14 @@ A refusal is an error that the operator may have to act on: credentials, permiss
 limit. An answer such as "lease not found" is not a refusal.
 
 A client in a retry loop can be refused thousands of times a second, and must not flood the server
-log. So the number of lines is limited in each *period* of PERIOD_FLUSHES seconds. A request first
-has to `try_take_line` a line, so that no work goes into describing one that gets none.
+log. So the number of lines is limited in each period of PERIOD_FLUSHES seconds. A request first
+asks for a line (`try_take_line`), so that no work goes into describing one that gets none.
 
 Invariants:
   1. A period has at most REFUSALS_MAX lines for refusals. Half of them are kept for each client's
      first line, so that a few noisy clients can't hide the others.
-  2. Other requests get at most DEBUG_LINES_MAX lines per flush, and take no room from refusals.
-  3. A request that finds no room is counted.
+  2. Other requests get at most DEBUG_LINES_MAX lines per flush, and take none from refusals.
+  3. A request that gets no line is counted.
 """
 
 import logging

@@ -1,7 +1,7 @@
 """Response writers: one interface for answering native clients, gRPC streams and Python.
 
 Code that executes a request need not know its protocol. It answers through a RequestHandle, which
-names a writer and identifies the request to it. Responses are sent by the next `flush`.
+names a response writer and identifies the request to it. Responses are sent by the next `flush`.
 
 Invariants:
   1. A RequestHandle can outlive its client, so `alive` is checked before the client is touched.

@@ -1,6 +1,6 @@
 """Logs the requests that take longer than --warning-unary-request-duration, and why.
 
-The line of a read or a write divides its time into these *stages*. Other requests have none.
+The line of a read or a write has this latency breakdown. Other requests have none.
 
     waiting      in this gateway: for the client to send or read, for earlier requests, for the CPU
     committing   for consensus: a leader, the WAL's disk, and the responses of a majority
@@ -10,8 +10,8 @@ The line of a read or a write divides its time into these *stages*. Other reques
 If the write scheduler has delayed a write, `wait-reason` names the last reason.
 
 No request carries timestamps through the other processes. Instead, `StageSampler` looks at the
-commit index and the applied index while requests are open. That is exact to about a third of the
-limit.
+commit index and the applied index while requests are open. So the breakdown is exact to about a
+third of the flag's duration.
 
 Invariant: at most LINES_MAX lines a second are written. The rest are counted.
 """
@@ -55,7 +55,7 @@ class _Line(NamedTuple):
     client: ClientIdentity
     details: LogFields
     times: Times | None
-    """None for a request that has no stages."""
+    """None for a request that has no latency breakdown."""
 
 
 class _StageSpan(NamedTuple):

@@ -17,9 +17,9 @@ cdef class SlowRequests:
     cdef uint64_t threshold_ns
     cdef object report
     cdef public uint64_t room  # how many more are reported
-    cdef public uint64_t missed  # those that found no room
+    cdef public uint64_t missed  # those that got no line
     cdef readonly RequestReports reports
-    cdef bint for_slow_log, for_request_log  # who wants the request that was claimed last
+    cdef bint for_slow_log, for_request_log  # who wants the request that last took a line
 
     cdef inline bint is_slow(self, const RequestHandle *ref, uint64_t now_ns) noexcept:
         return now_ns > ref.arrived_us * 1000 + self.threshold_ns
@@ -33,7 +33,7 @@ cdef class SlowRequests:
         return self.is_slow(ref, now_ns) or self.reports.may_want(code != CODE_OK)
 
     # Returns whether to call `note` for a request that is answered at `now_ns`. A request that
-    # finds no room is counted as missed.
+    # gets no line is counted as missed.
     cdef inline bint try_take_report(
         self, const RequestHandle *ref, Code code, uint64_t now_ns
     ) except -1:

@@ -148,7 +148,7 @@ cdef class SlowRequests:
         cdef uint64_t ended_us = meter_now_ns() // 1000
         # `queued_ns` belongs to a whole proposal or set of reads, and may precede this request's
         # arrival. The log reports the time from start to end as "reading". A write has no such
-        # stage, so it passes NO_START, and its start is set to its end.
+        # time, so it passes NO_START, and its start is set to its end.
         times = (
             ref.arrived_us,
             max(ref.arrived_us, queued_ns // 1000),
