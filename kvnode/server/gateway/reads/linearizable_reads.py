@@ -2,11 +2,10 @@
 
 Queued reads share one read index, which is the current commit index. A sole voter finds the index
 in a shared counter. Otherwise consensus confirms it with a quorum. Once this member has applied the
-index, `reads/read_queue` serves the reads.
+index, `read_queue` serves the reads.
 
-One request is open at a time. The reads that it covers are *waiting*. Those that arrive later are
-*queued* for the next, because the open request may miss a write that was acknowledged before them.
-A *long read* is a large one that continues over several turns of the event loop.
+Only one request for a read index is open at a time. Reads that arrive meanwhile are queued for the
+next, because the open request may miss a write that was acknowledged before they arrived.
 
 Invariants:
   1. A read index is requested after its reads have arrived.

@@ -34,7 +34,7 @@ cdef struct ReadStart:
 cdef cppclass LongRead:
     RequestHandle ref
     LongReadMode mode
-    bint is_running  # it had room when it last asked
+    bint is_running  # it had space for its output when it last asked
     bint is_txn  # it uses `txn` instead of `req`, `state` and `saved`
     ReadOnlyTxn txn
     RangeReq req
@@ -52,7 +52,7 @@ cdef cppclass LongRead:
     uint64_t sent_bytes  # of all chunks so far
     uint64_t queued_ns  # when the first read of its set in `read_queue` arrived
     uint64_t started_ns
-    bint is_admitted  # a whole response has its memory, and waits for nothing
+    bint is_admitted  # a fully buffered response has its memory, and waits for nothing
     int64_t charged_bytes  # of `out` or its admitted size, charged to the client's account
     int64_t held_bytes  # of the request, charged to it
 
@@ -62,7 +62,7 @@ cdef class LongReads:
         ResponseWriters writers
         deque[LongRead *] reads
         LongRead *sorter  # the one read that may go on sorting while their memory is short
-        size_t sort_bytes  # the items of all `reads`
+        size_t sort_bytes  # the sort entries of all `reads`
         int64_t stream_bytes
         uint64_t message_bytes_max
         uint64_t whole_bytes_max

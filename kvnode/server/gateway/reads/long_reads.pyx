@@ -2,29 +2,31 @@
 """Reads that take more than one step. They continue turn by turn at the same revision.
 
 A Range over a million keys would stop all other clients, and its response might not fit into
-memory. So it is read in *steps* of about a millisecond or 256 KiB. That applies to every
-RangeStream, and to every Range that does not finish in its first step. Each step uses a new
-snapshot, because an open one keeps LMDB from reusing pages.
+memory. So it is read in steps of about a millisecond or 256 KiB. That applies to every RangeStream,
+and to every Range that does not finish in its first step. Each step uses a new read snapshot,
+because an open one keeps LMDB from reusing pages.
 
 A response takes two passes. The first computes its size without reading values. The second writes
 it, once the accounts have admitted it. There are three modes:
 
-    LONG_WHOLE    One message, which is buffered and then sent (native clients). With count_only,
-                  it is small, and takes a single pass on every port.
+    LONG_WHOLE    One message, which is fully buffered and then sent (native clients). With
+                  count_only, it is small, and takes a single pass on every port.
     LONG_CHUNKED  One message of any size, sent in chunks as the client reads them (unary gRPC).
     LONG_STREAM   RangeStream: several chunked messages, each in two passes. As in etcd, the first
                   has 10 keys. The number doubles after a message below half of stream_bytes, and
                   halves after one above twice that. The last carries the header, more and count.
 
-Every read-only Txn runs here too (txn/read_only_txn). It is chunked for gRPC, and otherwise whole.
+Every read-only Txn runs here too (txn/read_only_txn). It is chunked for gRPC, and otherwise fully
+buffered.
 
 A read's `state` is the position of its Range (mvcc/ranges). With `sizing` set, a step adds to
 `state.size` instead of writing output. It pauses once `emitted`, the number of keys so far, reaches
 `stop_at`, and then sets `stopped`. With `stop_hard`, it pauses there even if no key follows. A
-sorted Range first collects an *item* for each key.
+sorted Range first collects a sort entry for each key (`items`).
 
 Invariants:
-  1. A chunked read writes each step's output into its stream. It holds only its items, if sorted.
+  1. A chunked read writes each step's output into its stream. It keeps only its sort entries, if it
+     has any.
   2. Both passes read the same revision, so a difference in size means corruption.
   3. A client that stops reading costs only its entry in the list. Garbage collection waits for the
      lowest revision being read, but only for a limited time. After that the read ends with an
@@ -32,11 +34,12 @@ Invariants:
   4. A turn runs at most STEPS_MAX steps. The first ACTIVE_READS that have space take turns.
      After ROUND_STEPS, a read goes to the end of the list. If all took turns, the reads of a burst
      would all finish at the very end, or all time out.
-  5. A whole response takes no memory until it is admitted. Its client is then charged for all of
-     it, and it never waits for space again.
-  6. A sort needs all its items at once. Many half-finished sorts could fill the memory, so above
-     `parallel_sorts` bytes only the `sorter` goes on. It loses that role while it has no space,
-     and none gets it while responses wait, because finished sorts wait with their items.
+  5. A fully buffered response takes no memory until it is admitted. Its client is then charged for
+     all of it, and it never waits for space again.
+  6. A sort needs all its entries at once, and many half-finished sorts could fill the memory. So
+     above `parallel_sorts` bytes only one read goes on sorting, the `sorter`. It loses that role
+     while it has no space. No read gets the role while responses wait for memory, because a
+     finished sort keeps its entries while it waits.
 """
 
 from collections import Counter
@@ -425,8 +428,8 @@ cdef class LongReads:
     cdef uint64_t first_work(self, bint may_sort) noexcept:
         """Returns the work of a read's first step.
 
-        That step runs before a sort asks for its turn, and the collected items stay in memory
-        while it waits. So it is short while sorts take turns.
+        That step runs before a sort asks for its turn, and the sort entries stay in memory while it
+        waits. So it is short while sorts take turns.
         """
         return SHORT_STEP_WORK if may_sort and self.sorts_take_turns() else <int> STEP_WORK
 
@@ -461,7 +464,7 @@ cdef class LongReads:
         cdef MemoryAccounts accounts = self.writers.accounts
         cdef Account *account = accounts.of(&read.ref)
         if is_in_first_pass(read):
-            # It has no output, but a sort collects items (invariant 6).
+            # It has no output, but a sort collects entries (invariant 6).
             waits_to_sort = is_sorting(read) and self.sorter != read and self.sorts_take_turns()
             return not waits_to_sort or accounts.admit_whole(account, STEP_BYTES)
         is_small = <int64_t> (read.sent_bytes + read.unsent_bytes) <= accounts.limits.small
@@ -470,7 +473,8 @@ cdef class LongReads:
         if read.mode == LONG_WHOLE:
             return accounts.admit_whole(account, read.unsent_bytes)
         # A program may open 100 RangeStreams and read them one by one. The 99 unread ones use up
-        # the room, and would take whatever becomes free. So the awaited one goes on anyway.
+        # the space for output, and would take whatever becomes free. So the awaited one goes on
+        # anyway.
         if read.mode == LONG_STREAM and accounts.for_output(account, RANGE_STREAM) != GO:
             if not writer.calls.is_awaited(call_of(&read.ref), read.unsent_bytes):
                 return False
@@ -478,7 +482,7 @@ cdef class LongReads:
         return has_room and accounts.admit_response(account, read.unsent_bytes)
 
     cdef void charge_whole(self, LongRead *read, int64_t size) noexcept:
-        """Replaces the charge for a whole response."""
+        """Replaces the charge for a fully buffered response."""
         cdef MemoryAccounts accounts = self.writers.accounts
         cdef Account *account = accounts.of(&read.ref)
         accounts.count_out(account, size - read.charged_bytes)

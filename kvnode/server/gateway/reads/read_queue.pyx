@@ -1,17 +1,14 @@
 # distutils: language = c++
-"""Queues a gateway's reads for read indexes and answers them from snapshots.
+"""Queues a gateway's reads for read indexes and answers them from read snapshots.
 
 A linearizable read must see every write that was acknowledged before it arrived. So the gateway
-asks for a *read index*: the leader's commit index, confirmed by a quorum. It answers once this
-member has applied that index. One read index serves all reads that had arrived when it was
-requested. A serializable read needs none.
+asks for a read index: the leader's commit index, confirmed by a quorum. It answers once this member
+has applied that index. One read index serves all reads that had arrived when it was requested. A
+serializable read needs none.
 
-Every valid Range and read-only Txn comes here, whatever its protocol.
-reads/linearizable_reads requests the read indexes and supplies the snapshots.
-This module decides which read is answered when.
-
-A client's *account* counts its memory, and queues its requests while they must wait
-(admission/memory_accounts). A *step* is about a millisecond of work (shared/work).
+Every valid Range and read-only Txn comes here, whatever its protocol. `linearizable_reads` requests
+the read indexes and supplies the snapshots. This module decides which read is answered when. A read
+that must wait is queued in its client's account (admission/memory_accounts).
 
 Invariants:
   1. A read is never answered using a read index that was requested before the read arrived. Reads
@@ -19,9 +16,10 @@ Invariants:
   2. A Range that takes more than a step continues in `long_reads` and does not delay other reads.
   3. If a client does not read its responses, its reads wait in its account until it does.
   4. Read permission is checked in the snapshot that answers the read.
-  5. Reads also wait there once their client, or all clients, have had their share of the turn.
-  6. If there is no room for its large response, a read waits as a long read.
-     So it keeps its read index, and its client's other requests go on.
+  5. Reads also wait in the account once their client, or all clients, have had their share of the
+     turn.
+  6. If there is no free memory for its large response, a read waits as a long read. So it keeps its
+     read index, and its client's other requests go on.
 """
 
 from libcpp.algorithm cimport swap
@@ -129,7 +127,7 @@ cdef class ReadQueue:
     cdef int add_read(
         self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
     ) except -1:
-        """Queues a valid read. If its client is full, it waits in the account first."""
+        """Queues a valid read. It waits in the account first if its client may not read now."""
         cdef Account *account = self.accounts.of(ref)
         if not account.waiting[<int> READS].empty() or self.accounts.for_read(account) != GO:
             return self.postpone(ref, flags, p, n)
@@ -263,9 +261,9 @@ cdef class ReadQueue:
                 self.note_end(&item, kv_slice(p, item.n), CODE_CANCELLED, size=0)
                 continue
             account = self.accounts.of(&item.ref)
-            # The read waits if its client has no room, or has had its share of the turn (invariants
-            # 3 and 5). It is queued again later, and then gets a new read index unless it is
-            # serializable.
+            # The read waits if its client may not read now (`for_read`), or has had its share of
+            # the turn (invariants 3 and 5). It is queued again later, and then gets a new read
+            # index unless it is serializable.
             had_share = self.accounts.used_turn_budget(account) or work_clock_reached(until)
             if had_share or self.accounts.for_read(account) != GO:
                 self.postpone(&item.ref, item.flags, p, item.n)
