@@ -1,1 +1,20 @@
-"""Writes, from their admission to their result."""
+"""Takes a client's write to consensus, and turns its result into a response.
+
+Read the modules in the order in which a write passes them:
+
+    dispatcher       validates it, and passes reads on to `reads`
+    write_scheduler  decides when it may start, with `write_estimates` and `write_shares`
+    proposer         batches it into a proposal (server/consensus)
+    open_proposals   sends that proposal, and resends it if it is lost
+    open_writes      answers the client when the applier's result arrives
+
+A write is *open* from its proposal to its response. A proposal is *sealed* once it takes no more
+writes, and can be sent.
+
+A range operation in a write may keep the applier busy for seconds, so a node limits how many are
+open. The unit of that limit is the *scan*. Each such operation counts as one, and a large delete as
+several, by its share of the memory.
+
+See the glossary for session, deduplication window and write window, and _core/state for request
+group and sequence. docs/internals/write-waits.md lists every reason why a write waits.
+"""

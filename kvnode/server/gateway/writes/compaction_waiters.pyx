@@ -1,13 +1,13 @@
 # distutils: language = c++
 """Answers a physical compaction only after garbage collection (GC) has deleted its revisions.
 
-A compaction is *physical* if its request has etcd's flag of that name. A *writer* sends responses
-for one protocol (`responses`).
+A client asks for this with etcd's flag `physical`.
 
-This writer sits in front of the request's own. Errors pass through at once. A successful response
-waits until this member's database shows that GC has finished the revision. The applier stores
-its progress (TREE_META "compact") between batches and notifies the gateways when a pass ends.
-`wrap` redirects a request's response here, and `turn()` checks a new snapshot.
+This module is a response writer (`responses`) that sits in front of the request's own. Errors pass
+through at once. A successful response waits until this member's database shows that GC has finished
+the revision. The applier stores its progress (TREE_META "compact") between batches and notifies the
+gateways when a pass ends. `wrap` redirects a request's response here, and `turn()` checks a new
+read snapshot.
 
 Invariant: each wrapped request is answered once, unless its client is gone.
 """
@@ -74,7 +74,7 @@ cdef class CompactionWaiters(ResponseWriter):
         return bool(self.executed)
 
     def turn(self, RangeReader reader not None) -> None:
-        """Answers the compactions whose revisions are freed in the reader's snapshot."""
+        """Answers the compactions that GC has finished in the reader's snapshot."""
         executed, self.executed = self.executed, []
         for original, revision, body in executed:
             # GC has deleted everything that a compaction at the revision `freed_wholly` discards.

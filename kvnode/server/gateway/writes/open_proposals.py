@@ -1,8 +1,7 @@
 """Sends a gateway's proposals to consensus and keeps them until they have results or time out.
 
-A *proposal* is a batch of clients' writes. The applier sends its results once it is executed. Each
-write has a number in a *session*, which remembers the latest outcomes in its *deduplication
-window*. So a write that arrives twice is executed once, and the copy gets the stored outcome.
+The applier sends a proposal's results once it has executed it. Each write has a sequence number in
+a session. So a write that arrives twice is executed once, and the copy gets the stored outcome.
 
 A proposal or its result can be lost, so it is sent again when:
   - the gateway reconnects to consensus (`Gateway.on_consensus_up`);
@@ -151,9 +150,10 @@ class OpenProposals:
         proposal = self.open.pop(number)
         has_expired_here = proposal.opened_at < proposal.deadline < self.turns.loop.time()
         if has_expired_here and self.is_full():
-            # A full gateway reads no clients. So while this proposal expired, more writes have
-            # waited in the sockets, and their callers may have given up too. Count them as that
-            # old. With new deadlines, each batch of them would fill the memory for another timeout.
+            # While `is_full`, the gateway reads no clients. So while this proposal expired, more
+            # writes have waited in the sockets, and their callers may have given up too. Count them
+            # as that old. With new deadlines, each batch of them would fill the memory for another
+            # timeout.
             self.proposer.deadlines.expect_old_input(age=self.cluster.timeout)
         self.proposer.open_writes.refuse(proposal.batch, code)
         self.turns.soon()

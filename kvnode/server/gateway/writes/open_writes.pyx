@@ -1,15 +1,12 @@
 # distutils: language = c++
 """Remembers which clients wait for proposed writes, and turns the results into their responses.
 
-A gateway sends writes to the Raft log in *groups*, and their results come back later from another
-process, the applier. Meanwhile a *slot* holds the handles by which the group's requests are
-answered. A group carries its slot's number through the Raft log, and the applier copies it into the
-results.
+A gateway sends writes to the Raft log in request groups, and their results come back later from
+another process, the applier. Meanwhile a group slot holds the handles by which the group's requests
+are answered. A group carries its slot's number through the Raft log, and the applier copies it into
+the results. One proposal holds the groups that are sent together (`proposer`).
 
-A *proposal* holds the groups that are sent together, and is *sealed* once it is complete. A
-*session* remembers the outcomes of its numbered writes, so that a resent copy is not executed
-again. Writes without one use the gateway's own (`proposer`). APPLIED is the error for a write that
-was executed, but whose response can't be delivered.
+APPLIED is the error for a write that was executed, but whose response can't be delivered.
 
 Invariants:
   1. Numbers count up, so a late or repeated result finds no slot.

@@ -1,11 +1,10 @@
 """Reads and writes that a gateway's Python code issues, for itself or on behalf of clients.
 
-The compiled *proposer* (writes/proposer) queues these requests with those of the clients.
-The gateway handles its queued requests together, in a *turn* (context/turns). So each method
-that queues a request also asks for a turn.
+`proposer` queues these requests with those of the clients. The gateway handles its queued requests
+together, in a turn (context/turns). So each method that queues a request also asks for a turn.
 
-Each request gets a number, its *token*, which has nothing to do with a login. The response arrives
-in `OwnResponses` with that token. `OwnRequests.turn` then calls the request's done(code, body).
+Each request gets a request number (`token`). The response arrives in `OwnResponses` with that
+number. `OwnRequests.turn` then calls the request's done(code, body).
 """
 
 from collections.abc import Callable
@@ -18,17 +17,17 @@ from kvnode.server.gateway.responses.responses import OwnResponses
 from kvnode.server.gateway.writes.dispatcher import Dispatcher
 
 TOKEN_MAX = 0xFFFFFFF0
-"""A token must fit into the 32-bit ID of a request. The IDs above this have no special meaning."""
+"""A request number must fit into a 32-bit ID. The IDs above this have no special meaning."""
 _ANY_KEY = rpcpb.RangeRequest(key=b"\0", count_only=True).SerializeToString()
 
 
 class PendingCallbacks(dict[int, Callable[..., None]]):
-    """The `done` callbacks of pending requests, by token. Each is called at most once."""
+    """The `done` callbacks of pending requests, by request number. Each is called at most once."""
 
     last_token = 0
 
     def add(self, done: Callable[..., None]) -> int:
-        """Store a callback and return its token, which fits into 32 bits."""
+        """Store a callback and return its request number, which fits into 32 bits."""
         self.last_token = self.last_token % TOKEN_MAX + 1
         self[self.last_token] = done
         return self.last_token
@@ -69,7 +68,7 @@ class OwnRequests:
         author: bytes = b"",
         caller: Caller | None = None,
     ) -> int:
-        """Execute a request through the Raft log, and return its token in `pending`.
+        """Execute a request through the Raft log, and return its number in `pending`.
 
         It may end with TIMEOUT, and still be executed. `caller` is the client for which it is made.
         A proposal that may be lost is sent again (open_proposals.py), but not for the sake of a

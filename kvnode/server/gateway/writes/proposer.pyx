@@ -1,18 +1,17 @@
 # distutils: language = c++
 """Batches a gateway's writes into proposals.
 
-The writes of a turn become one proposal. A *group* is a run of requests with one session and
-sequence, by which the applier recognizes a resent copy. `write_scheduler` has already decided that
-a write may start, and `open_writes` answers it.
+The writes of a turn become one proposal. `write_scheduler` has already decided that a write may
+start, and `open_writes` answers it.
 
-A *session* numbers its writes with a *sequence*. The applier remembers the latest outcomes of each
-session, its *deduplication window*. A native client can have a session, and a gRPC client has none.
-To *seal* a proposal is to complete it, so that it can be sent.
+A proposal consists of request groups. The applier recognizes a resent group by its session and
+sequence. A native client can have a session of its own, and a gRPC client has none.
 
 Invariants:
   1. Requests without a session use the gateway's own. Consecutive ones from the same user form one
      group with one sequence number.
-  2. A lease grant is completed before it is proposed (`lease_messages`), so all apply the same id.
+  2. A lease grant is completed before it is proposed (`lease_messages`), so all members apply the
+     same id.
   3. A proposal is sealed once it exceeds PROPOSAL_BYTES_SOFT. Later requests go into the next.
   4. After a failed allocation, a buffer may hold part of a request. Its `err` stays set, so `seal`
      raises MemoryError, and the gateway restarts.
@@ -192,7 +191,7 @@ cdef class Proposer:
     cdef size_t open_group(
         self, const RequestHandle *refs, uint32_t count, SessionPosition position, uint8_t flags
     ) except 0:
-        """Assigns a slot to these requests, writes their group's header and returns its offset."""
+        """Gives these requests a group slot, writes their header and returns its offset."""
         cdef GroupSlot *slot
         cdef RequestGroup group
         # The first group starts a new proposal. `seal` fills in the number of groups.

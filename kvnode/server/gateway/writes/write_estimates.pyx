@@ -10,11 +10,11 @@ values that have most of its bytes. The index has their sizes, so this takes a s
 write's own time. A Txn counts with its larger branch, because the compares may change. The events
 for this gateway's watches count too, because it holds those of a whole revision at once.
 
-The count runs in *steps* of about 1 ms, between which the gateway serves other clients. A write
-that can never fit is refused. The others wait until they fit beside the writes in progress, so one
-that needs all the memory runs alone.
+The count runs in steps of about 1 ms, between which the gateway serves other clients. A write that
+can never fit is refused. The others wait until they fit beside the writes in progress, so one that
+needs all the memory runs alone.
 
-A *scan* is an operation that deletes or returns keys. Each step has three phases:
+Here every operation that deletes or returns keys is a scan (`Scan`). Each step has three phases:
 
     list_scans    lists the scans of the current Txn, always in the same order
     count_scans   counts their keys; only this phase pauses, and saves its position
@@ -154,8 +154,7 @@ cdef uint64_t measure_removal(
     cdef InterestIndex watched = <InterestIndex>estimator.watched
     cdef uint64_t event_bytes = EVENT_COPIES * (BYTES_PER_EVENT + index_iter.key.n)
     size[0] += BYTES_PER_KEY + KEY_COPIES * index_iter.key.n
-    # `find` fills `matches` with the *interests* that contain the key. An interest is a key or a
-    # range that at least one watcher of this gateway watches.
+    # `find` fills `matches` with this gateway's watched ranges that contain the key.
     watched.find(index_iter.key)
     count_work(watched.matches.size())
     if not watched.matches.empty():
@@ -464,7 +463,7 @@ cdef Status estimate_step(
 
     Returns STATUS_PAUSED or STATUS_OK. After STATUS_OK, estimate.size is complete unless *code
     refuses the write. `bytes_max` is the memory that it may take, or 0 for no limit.
-    Each call may use a newer snapshot.
+    Each call may use a newer read snapshot.
     """
     cdef Estimator estimator = Estimator(
         estimate=estimate,

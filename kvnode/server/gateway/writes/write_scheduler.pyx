@@ -6,10 +6,9 @@ second, the next put waits ten seconds. So a write that can't start waits in its
 account, where the writes of other clients can pass it, until `release_waiting` starts it. That
 method also resumes the reads that wait in the accounts, because both share the work of a turn.
 
-A write is *open* from its proposal to its response. The *write window* is the number of bytes that
-the applier executes in 0.1 s (server/applier/write_window), and a write that waits for it is
-*held*. A *scan* is a key range in a write, which may keep the applier busy for seconds. The
-gateways of a node share the window and the scans (write_shares.pyx).
+Two limits protect the applier. The write window limits the bytes of the open writes to what the
+applier executes in 0.1 s (server/applier/write_window). OPEN_SCANS_MAX limits their scans. The
+gateways of a node share both (write_shares.pyx).
 
 Invariants:
   1. The writes in one queue of a client are proposed in their order.
@@ -68,8 +67,8 @@ cdef enum:
     READS_RELEASED_MAX = 100  # per client and turn; their work is counted only when they are served
     WRITES_RELEASED_MAX = 4096
     SMALL_WRITE_BYTES = 4096
-    # A held write is released this long before its deadline, so that it still has time to commit.
-    # It must not fail only because it was held.
+    # A write stops waiting for the write window this long before its deadline, so that it still has
+    # time to commit. It must not fail only because of that wait.
     MARGIN_SECONDS = 3
 
 # The rest of the gateway's deduplication window is for requests from Python, which can't wait here.
@@ -92,11 +91,11 @@ cdef inline bint passes_window(
 cdef inline bint is_its_turn(
     const Account *client, uint64_t window, uint64_t sharers, bint others_wait
 ) noexcept:
-    """Returns whether a client may use free room in the write window.
+    """Returns whether a client may use free capacity in the write window.
 
-    `sharers` is the number of clients that were held in the last turn. With four of them and a
-    window of 1 MB, each may start writes until it has 250 kB open. A newcomer queues up behind
-    those that wait, or a stream of newcomers would take all the room.
+    `sharers` is the number of clients that waited for the window in the last turn. With four of
+    them and a window of 1 MB, each may start writes until it has 250 kB open. A new client queues
+    up behind those that wait, or a stream of new ones would take all the capacity.
     """
     if others_wait and client.waiting_count == 0:
         return False
@@ -214,8 +213,8 @@ cdef class WriteScheduler:
     ) noexcept:
         """Returns the first reason why a write can't be proposed now, or NO_WAIT.
 
-        It claims the write's scans last, because a successful claim uses up the gateway's ticket.
-        That is its place in the queue of gateways that wait for scans (write_shares.pyx).
+        It reserves the write's scans last, because a successful reservation uses up the gateway's
+        position in the queue of gateways that wait for scans (write_shares.pyx).
 
         is_first: no other write is before it in its queue.
         hold_until: the write window releases it MARGIN_SECONDS before this time.
@@ -306,7 +305,8 @@ cdef class WriteScheduler:
     cdef bint has_write_waiting_for_scans(self) noexcept:
         """Unlike `scans_wait`, this includes the writes that a busy turn has not reached.
 
-        Held writes count too, or a bulk load would cost the gateway its ticket again and again.
+        Writes that wait for the write window count too, or a bulk load would cost the gateway its
+        queue position again and again.
         """
         cdef const WaitingRequest *first
         cdef int queue
@@ -378,8 +378,8 @@ cdef class WriteScheduler:
         # An expired write needs no path of its own: its proposal times out without being sent.
         cdef double deadline = self.deadlines.after_wait(waiting.deadline)
         # Each result extends `deadline`, so a full write window could hold a write for ever. It
-        # would then undo newer writes that have passed it, long after its caller gave up. So the
-        # hold gets only one more timeout: 7 + 7 s, less a margin of 3
+        # would then undo newer writes that have passed it, long after its caller gave up. So this
+        # wait gets only one more timeout: 7 + 7 s, less a margin of 3
         # (docs/concepts/failed-writes.md).
         cdef double hold_until = min(deadline, waiting.deadline + self.deadlines.timeout)
         cdef int64_t response_bytes = waiting.estimate.size.response
@@ -432,7 +432,7 @@ cdef class WriteScheduler:
         code[0] = CODE_OK
         reader_or_code = self.admission.newest()
         if not isinstance(reader_or_code, RangeReader):
-            code[0] = reader_or_code  # the code that says why there is no snapshot
+            code[0] = reader_or_code  # the code that says why there is no read snapshot
             return STATUS_OK
         cdef RangeReader reader = reader_or_code
         # Permission is checked before the first step. A refusal for its size would otherwise tell a

@@ -4,24 +4,21 @@
 Both limits protect the applier (write_scheduler.pyx), so they apply to the whole node. Each gateway
 publishes its open writes in a record of the shared counters, which only it writes.
 
-A write is *open* from its proposal to its response. The write window limits the bytes of the open
-writes. A scan is a key range in a write, which may keep the applier busy for seconds. A large
-delete counts as several scans, by its share of the memory. A node may have OPEN_SCANS_MAX open.
+A gateway may always use an equal share of the write window, and also what the others leave unused.
+So it waits only for its own results.
 
-A gateway may always use an equal share of the *write window*, and also what the others leave
-unused. So it waits only for its own results.
-
-*Scans* need a stricter rule, because one delete may need all of them, and all the memory. A gateway
+Scans need a stricter rule, because one delete may need all of them, and all the memory. A gateway
 with open scans adds more only within an equal share, and otherwise waits for its own results. One
-without open scans may start any write that fits. If the write doesn't fit, the gateway is *queued*:
-it takes a ticket, and its *claim* reserves those scans against all gateways that come later.
-For example, A has 64 scans open, and B is queued for 40. When A's results arrive, A may start 24.
+without open scans may start any write that fits. If the write doesn't fit, the gateway is queued:
+it takes a queue position, and reserves those scans against all gateways that come later. For
+example, A has 64 scans open, and B is queued for 40. When A's results arrive, A may start 24.
 
-No frame tells a queued gateway that there is room, so the caller must poll while it has a ticket.
+No frame tells a queued gateway that scans are free, so the caller must poll while it is queued.
 
 Invariants:
-  1. The running gateways have at most OPEN_SCANS_MAX open scans together. Each stores its claim
-     before it checks the others' claims for the last time, so two can't both miss each other.
+  1. The running gateways have at most OPEN_SCANS_MAX open scans together. Each stores its
+     reservation before it checks those of the others for the last time, so two can't both miss each
+     other.
   2. No gateway takes the scans for which another was queued earlier.
   3. A gateway that has not published for STANDSTILL_SECONDS is ignored. There is no lock that a
      frozen or killed gateway could keep.
@@ -123,7 +120,7 @@ cdef class WriteShares:
 
         If not, and `open_scans` is 0, the gateway is queued.
         """
-        # Without the first check, a claim that can't succeed could make another one fail.
+        # Without the first check, a reservation that can't succeed could make another one fail.
         if self.has_room(open_scans, scans):
             self.store_reservation(0, open_scans + scans)
             if self.has_room(open_scans, scans):
@@ -144,12 +141,12 @@ cdef class WriteShares:
             reservation = self.read(gateway, RESERVATION)
             position = reservation >> SCAN_BITS
             sharers += reservation != 0
-            # Two gateways can take the same ticket at the same moment.
+            # Two gateways can take the same queue position at the same moment.
             is_earlier = position < self.position or (
                 position == self.position and gateway < self.own
             )
-            # A gateway without a ticket yields to all claims. One with a ticket ignores later
-            # reservations, but still counts open scans, because their ticket is 0.
+            # A gateway that is not queued yields to all reservations. A queued one ignores later
+            # reservations, but still counts open scans, because their position is 0.
             if self.position == 0 or is_earlier:
                 total += reservation & SCAN_MASK
         if open_scans and (open_scans + scans) * sharers > scans_max:
