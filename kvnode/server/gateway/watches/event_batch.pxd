@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""The events of one batch and the responses built from them. See event_batch.pyx."""
+"""An event batch and the responses built from it. See event_batch.pyx."""
 
 from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 from libcpp.map cimport map
@@ -38,10 +38,10 @@ cdef struct BatchEvent:
     EventVersion kv
     EventVersion prev
 
-# An event that matches an interest.
+# An event that matches a watched range.
 cdef struct Hit:
     uint32_t event  # an index into EventBatch.events
-    uint32_t next  # the interest's next hit, or NO_HIT
+    uint32_t next  # the range's next matching event, or NO_HIT
 
 # The events of one message.
 cdef struct ResponsePart:
@@ -49,10 +49,10 @@ cdef struct ResponsePart:
     int64_t revision  # for its header
     bint fragment  # the next part continues it
 
-# The events for some watchers of one interest.
+# The events for some watchers of one watched range.
 cdef struct SharedResponse:
-    bint cached  # `parts` is valid for watchers that start at the same hit
-    uint32_t start  # the first hit
+    bint cached  # `parts` is valid for watchers that start at the same event
+    uint32_t start  # the first matching event
     size_t head_bytes  # the size of the fields before the events; it decides where fragments end
     size_t events
     vector[ResponsePart] parts  # none if all events were filtered out
@@ -60,9 +60,9 @@ cdef struct SharedResponse:
 cdef class EventBatch:
     cdef vector[BatchEvent] events
     cdef vector[Hit] hits
-    cdef const Interest *searched  # the last interest whose hits were found while sending
-    cdef size_t read_hits  # the hits after these belong to that interest
-    cdef vector[Interest *] touched  # interests with hits, in the order of their first hit
+    cdef const Interest *searched  # the last range whose events were searched while sending
+    cdef size_t read_hits  # the `hits` after these belong to that range
+    cdef vector[Interest *] touched  # ranges with matching events, in the order of the first
     cdef vector[SharedResponse] responses  # the latest for each combination of flags
     cdef vector[SharedResponse *] used_responses  # those that have to be cleared
     cdef vector[BatchSpan] selected  # the events of the message being built

@@ -1,26 +1,26 @@
 # distutils: language = c++
-"""One batch of the watch hub: the events read in one pass, their interests, and the responses.
+"""An event batch: its events, the watched ranges that they match, and the responses.
 
-An *interest* is a key or range that has watchers. While the hub reads, each event is encoded once
-into a single buffer, and each interest collects a linked list of its events, called *hits*. While
-the hub sends, an interest's events are copied into SharedBytes, which are reused for the next
-watcher with the same options. So 1,000 watchers of a prefix cost one copy of the events.
+While the hub reads, each event is encoded once into a single buffer. Each watched range collects a
+linked list of its matching events (`Hit`), and is `touched` once it has one. While the hub sends, a
+range's events are copied into SharedBytes, which are reused for the next watcher with the same
+options. So 1,000 watchers of a prefix cost one copy of the events.
 
-An interest with a hit is *touched*. A *stamp* is a revision's time, author and message, which
-watchers with W_STAMPS get too. Those with W_METADATA get the metadata of each key.
+Watchers with W_STAMPS also get each revision's stamp (see the glossary). Those with W_METADATA get
+the metadata of each key.
 
 With W_BY_REVISION, each revision gets its own response, as in etcd. Many programs read only the
 first event of a response. If 20 leases expired together, they would otherwise miss 19 of them.
 
 Invariants:
-1. Events are in (main, sub) order, and so are an interest's hits.
+1. Events are in (main, sub) order, and so are a range's matching events.
 2. prev_kv is what a read at mod_revision - 1 would return. It is omitted if that revision is below
    the compact revision.
 3. Fragments are cut where etcd cuts them. A part has at least one event, and as many as keep the
    whole message, including its fragment field, below fragment_bytes.
 4. A batch holds each stamp once. So does each message, in the first key of that revision.
-5. The hits grow with the events, not with events times interests. If too many intervals overlap,
-   their interests collect no more hits (`must_search`). Each searches the events when it is served.
+5. `hits` grows with the events, not with events times ranges. If too many intervals overlap, they
+   stop collecting matching events (`must_search`). Each searches the events when it is served.
 """
 
 from libc.stdint cimport INT64_MAX, uint8_t
@@ -124,7 +124,7 @@ cdef class EventBatch:
         self.used_responses.clear()
 
     cdef void clear(self, InterestIndex index) noexcept:
-        """Empties the batch and releases its interests."""
+        """Empties the batch and releases its watched ranges."""
         self.clear_responses()
         for interest in self.touched:
             interest.touched = False
@@ -216,14 +216,14 @@ cdef class EventBatch:
         return rc
 
     cdef int touch(self, Interest *interest) except -1 nogil:
-        """Records that the next event to be added matches this interest."""
+        """Records that the next event to be added matches this watched range."""
         cdef uint32_t hit = <uint32_t> self.hits.size()
         if hit == NO_HIT:
             raise MemoryError
         if interest.must_search:
             return 0
-        # Invariant 5. An interest always gets its first hit, which puts it into `touched`. Single
-        # keys are exempt, because an event matches at most one of them.
+        # Invariant 5. A range always gets its first matching event, which puts it into `touched`.
+        # Single keys are exempt, because an event matches at most one of them.
         cdef bint too_many = hit > SPARE_HITS + HITS_PER_EVENT * self.events.size()
         if too_many and interest.touched and interest.kind != SINGLE_KEY:
             interest.must_search = True
@@ -244,7 +244,7 @@ cdef class EventBatch:
         return self.bytes.n + self.events.size() * sizeof(BatchEvent)
 
     cdef size_t bytes_of(self, const Interest *interest, bint prevs) noexcept:
-        """Returns the size of the events that a touched interest has collected so far."""
+        """Returns the size of the matching events that a watched range has collected so far."""
         cdef uint32_t hit = interest.hit_first
         cdef size_t size = 0
         cdef BatchEvent *event
@@ -261,7 +261,7 @@ cdef class EventBatch:
         self.later_revisions = store_revision - last_revision
 
     cdef int search_hits(self, Interest *interest, uint64_t *work_spent) except -1:
-        """Finds the hits of a touched interval. They replace those of the last search."""
+        """Finds the events of a `touched` interval. They replace those of the last search."""
         cdef kv_slice key
         self.clear_responses()
         self.searched = interest
@@ -278,7 +278,7 @@ cdef class EventBatch:
     cdef uint32_t first_hit(
         self, Interest *interest, int64_t since, uint64_t *work_spent
     ) except? 0:
-        """Returns the interest's first hit at revision `since` or later, or NO_HIT."""
+        """Returns the range's first matching event at revision `since` or later, or NO_HIT."""
         if interest.must_search and interest != self.searched:
             self.search_hits(interest, work_spent)
         cdef uint32_t hit = interest.hit_first, steps = 0
@@ -296,8 +296,8 @@ cdef class EventBatch:
         `head_bytes` is the size of the fields before the events. The result is valid until the next
         call.
         """
-        # Watchers of one interest are served in a row, so the last response with these options can
-        # often be reused. A hit belongs to one interest, so the same hit means the same events.
+        # Watchers of one range are served in a row, so the last response with these options can
+        # often be reused. A `Hit` belongs to one range, so the same `hit` means the same events.
         cdef SharedResponse *response = &self.responses[flags % W_VARIANTS]
         cdef bint same_fragments = response.head_bytes == head_bytes or not flags & W_FRAGMENT
         if response.cached and response.start == hit and same_fragments:

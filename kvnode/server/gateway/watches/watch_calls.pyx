@@ -2,12 +2,11 @@
 """The Watch method: passes the clients' requests to the hub and responds as etcd does.
 
 A request is validated when it arrives and then waits in its stream's inbox. The gateway calls
-`turn()` after its other work, with a new snapshot. So a watch created after an acknowledged write
-starts after that write, whichever gateway acknowledged it.
+`turn()` after its other work, with a new read snapshot. So a watch created after an acknowledged
+write starts after that write, whichever gateway acknowledged it.
 
-The *hub* (watch/watch_hub) finds and sends the events. It groups watchers by their *cursor*, the
-next revision to send, and its `head` is the group of those that are up to date. WATCHING is this
-gateway's shared counter for the lowest revision that they need.
+`watch_hub` finds and sends the events. WATCHING is this gateway's shared counter for the lowest
+revision that the hub's head group needs.
 
 Invariants:
 1. A stream's requests are answered in order, and a watch's `created` precedes its events.
@@ -158,7 +157,7 @@ cdef class WatchCalls(MethodHandler):
 
         A queued request may create a watch. It counts already, because the gateway could pause
         between the snapshot that this watch starts from and the end of that turn. Without watches,
-        the head's cursor may be old, which only makes garbage collection wait for that turn.
+        the head's watch cursor may be old, which only makes garbage collection wait for that turn.
         """
         cdef bint is_needed = self.hub.head.watchers.n != 0 or not self.ready.empty()
         if self.counters is not None:
@@ -244,7 +243,7 @@ cdef class WatchCalls(MethodHandler):
         self.publish_cursor()
         return 0
 
-    # --- upcalls --------------------------------------------------------------------------------
+    # --- handler callbacks ----------------------------------------------------------------------
 
     cdef int on_open(self, CallHandle call, int method) except -1:
         return self.hub.open(call)

@@ -5,7 +5,7 @@ from libcpp.map cimport map
 
 from kvnode.server.gateway.watches.watch_structs cimport WatcherGroup, Interest, WatchStream
 
-# The live watchers of one interest.
+# The live watchers of one watched range.
 cdef struct InterestCounts:
     size_t watchers
     size_t parked

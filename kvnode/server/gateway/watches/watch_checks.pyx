@@ -5,11 +5,10 @@ The watch hub keeps each watcher in several linked lists, and caches their total
 would lose events or leak memory without an error. This check visits every watcher, so it is only
 for tests and the simulator.
 
-A watcher belongs to a *stream*, which is one Watch call, and to an *interest*, which is the key or
-range that it watches. Watchers that need the same revision next form a *group*. Its state decides
+A watcher belongs to a watched range and to a stream, which is one Watch call. Its state decides
 which lists hold it:
 
-    AT_HEAD  it has caught up       its group's, and its interest's list for this state
+    AT_HEAD  it has caught up       its group's, and its range's list for this state
     AT_LAG   it reads old events    likewise
     PARKED   its stream is full     only its stream's list of parked watchers
     DEAD     the server ended it    none; the stream keeps its ID in use until the client cancels
@@ -95,7 +94,7 @@ cdef class WatcherCensus:
         return 0
 
     cdef int check_interests(self) except -1:
-        """Checks the interests. Call it after all streams have been added."""
+        """Checks the watched ranges. Call it after all streams have been added."""
         cdef Interest *interest
         cdef InterestCounts counts
         cdef size_t at_head, lagging
@@ -105,8 +104,8 @@ cdef class WatcherCensus:
             at_head = check_list(&interest.watchers[<int> AT_HEAD], IN_INTEREST, AT_HEAD)
             lagging = check_list(&interest.watchers[<int> AT_LAG], IN_INTEREST, AT_LAG)
             assert counts.watchers == at_head + lagging + counts.parked
-            # An interest is `touched` while the hub holds unsent events for it. That takes a
-            # reference, because its last watcher may be canceled meanwhile.
+            # A range is `touched` while the hub holds unsent events for it. That takes a reference,
+            # because its last watcher may be canceled meanwhile.
             assert interest.refs == counts.watchers + (1 if interest.touched else 0)
             assert interest.prevs == counts.prevs
             assert interest.stamps == counts.stamps

@@ -25,9 +25,9 @@ cdef enum BatchPhase:
 
 cdef enum:
     LAG_BUCKETS = 10
-    # each lag bucket reaches 2 ** LAG_BUCKET_BITS times as far back as the one before
+    # each lag tier reaches 2 ** LAG_BUCKET_BITS times as far back as the one before
     LAG_BUCKET_BITS = 3
-    LANES = 2 * LAG_BUCKETS  # for each lag bucket, its sweep and then the groups behind that
+    LANES = 2 * LAG_BUCKETS  # for each lag tier, its scan queue and then its queue of late groups
 
 ctypedef multimap[int64_t, WatcherGroup *].iterator LaggingEntry
 ctypedef pair[uint64_t, uint32_t] ProgressTick  # a stream's due_us and its call number
@@ -37,7 +37,7 @@ cdef class WatchHub:
     cdef CallTransport calls
     cdef InterestIndex index
     cdef RespHeader identity
-    # This turn's snapshot and time.
+    # This turn's read snapshot and time.
     cdef RangeReader reader
     cdef int64_t revision
     cdef int64_t compacted  # the compact revision
@@ -50,8 +50,8 @@ cdef class WatchHub:
     # Watchers.
     cdef WatcherGroup head
     cdef multimap[int64_t, WatcherGroup *] lagging  # by cursor
-    cdef int lane  # the last one that got a batch
-    cdef int64_t lane_at[LANES]  # the cursor from which each lane continues
+    cdef int lane  # the last queue that got a batch
+    cdef int64_t lane_at[LANES]  # the watch cursor from which each queue continues
     cdef map[uint32_t, WatchStream *] streams  # by call number
     cdef readonly size_t watchers  # not counting dead ones
     cdef size_t ids  # watchers including dead ones
@@ -75,7 +75,7 @@ cdef class WatchHub:
     cdef vector[WatcherGroup *] served  # its lagging groups; taken out of `lagging` while it sends
     cdef EventBatch batch
     cdef size_t next_interest  # an index into batch.touched
-    cdef Watcher *next_watcher  # where sending continues; NULL: at the next interest
+    cdef Watcher *next_watcher  # where sending continues; NULL: at the next watched range
     cdef kv_buf header  # the response header, then one watcher's fields
     # Statistics.
     cdef readonly uint64_t events_sent

@@ -1,38 +1,40 @@
 # distutils: language = c++
 """The watch hub reads events from TREE_REVS and sends them to all watchers of a gateway.
 
-Writers queue nothing for watchers. Each watcher reads the stored history at its own pace, so a slow
-one delays no write. `run` does one turn's work: it reads a snapshot (RangeReader), and writes
-WatchResponses to the streams of a CallTransport. An *interest* is a watched key or range.
+Writes queue nothing for watchers. Each watcher reads the stored history at its own pace, so a slow
+one delays no write. `run` does one turn's work: it reads from a read snapshot (RangeReader), and
+writes WatchResponses to the streams of a CallTransport. The package's docstring has the terms.
 
-A *cursor* is the next main revision that a watcher must be sent. Watchers with the same cursor form
-a group. The head group reads new revisions, and all other groups lag. One loop serves both, a
-*batch* at a time: it reads records from a group's cursor on, finds the interests that watch each
-key (watch_index), encodes each event once, and then sends. A batch for lagging watchers serves
-every group whose cursor lies in the range that it read, and merges them. So 10,000 watchers that
-resume at as many revisions cost one pass. A group that reaches the head's cursor joins the head.
+One loop serves the head group and the lagging groups, one event batch at a time. It reads records
+from a group's watch cursor on, finds the watched ranges that contain each key (watch_index),
+encodes each event once, and then sends. A batch for lagging watchers serves every group whose
+cursor is among the revisions that it has read, and merges them. So 10,000 watchers that resume at
+as many revisions cost one reading of the history. A group that reaches the head's cursor joins the
+head.
 
 Three revisions describe a watcher. `watcher.start` is the one that its client asked for, and never
 changes. `watcher.first` is the lowest that it may still be sent, and `group.cursor` is how far its
-group has read. The watcher continues at the higher of these two. A parked watcher has no group, so
-`first` alone holds its position.
+group has read. The watcher continues at the higher of these two. A watcher is parked while its
+stream is full. It then has no group, so `first` alone holds its position.
 
-The lagging groups fall into *lag buckets* by their distance from the head: up to 8 revisions, up to
-64, and so on. The buckets take turns, so a watcher's wait depends on its own distance, not on older
-watchers. A bucket has two *lanes*, with a turn each. The first sweeps the bucket upwards, so
-newcomers can't hold up those that are under way. The second gives one batch to each group behind
-the sweep. Without it, a slow reader would wait for a whole sweep each time that its stream has been
-full.
+If the oldest group always went first, a watcher that is one revision behind would wait for others
+that read a million. So the lagging groups fall into lag tiers by their distance from the head: up
+to 8 revisions, up to 64, and so on. The tiers take turns.
 
-For example, the head is at 1,000, and groups are at 500, 700 and 997. The last is in a bucket of
-its own, and catches up within a few batches. The sweep starts at 500, and takes the group at 700
-along. A watch that starts at 550 when the sweep is at 800 is served by the second lane.
+A tier has two queues (`lane`), with a turn each. The scan queue runs the tier's catch-up scan. That
+only moves towards newer revisions, so new watchers can't hold up those that are under way. The
+queue of late groups gives one batch to each group that the scan has already passed. Without it, a
+slow reader would wait for a whole catch-up scan each time that its stream has been full.
+
+For example, the head is at 1,000, and groups are at 500, 700 and 997. The last is in a tier of its
+own, and catches up within a few batches. The catch-up scan starts at 500, and takes the group at
+700 along. A watch that starts at 550 when the scan is at 800 is in the queue of late groups.
 
     watcher:  AT_LAG --batches--> AT_HEAD       PARKED --stream drains--> AT_LAG or AT_HEAD
               AT_HEAD, AT_LAG --its stream is full--> PARKED
               any --compacted, corrupt or too large--> DEAD --client cancels--> freed
 
-Watchers with the same interest and options share the bytes of their events. Only the header and the
+Watchers with the same range and options share the bytes of their events. Only the header and the
 watch id are written for each of them.
 
 Invariants:
@@ -43,14 +45,14 @@ Invariants:
    (Watcher.first).
 3. The compact revision comes from the batch's snapshot. Lagging watchers end if their cursor is
    strictly below it. Watchers at the head end only if garbage collection has passed their cursor
-   too. A paused batch is abandoned under the same conditions.
+   too. A batch that has yielded is abandoned under the same conditions.
 4. prev_kv is sent only if mod_revision - 1 >= the compact revision. Watchers at the head get it
    until garbage collection has passed that revision too.
 5. A full stream (space <= 0) gets no events: its watchers are parked at their cursors. A stream
    exceeds its limit by at most one watcher's events of one batch, plus control responses.
 6. Progress R is sent only when the head's cursor is R + 1, no head batch is in progress, and the
    watchers that it covers are at the head.
-7. Downcalls into CallTransport make no upcalls.
+7. The methods of CallTransport that the hub calls run no handler callbacks.
 8. A batch exceeds revision_bytes_max by at most one turn's reading. Without streams, it is empty.
 
 The hub deliberately knows nothing of permissions or the scheduling of turns.
@@ -185,7 +187,7 @@ cdef class WatchHub:
     """All watchers of one gateway.
 
     seed: seeds the index and the jitter of progress ticks.
-    step_work: the work of a full turn, in units of about 100 ns (shared/work). gateway/watch_calls
+    step_work: the work of a full turn, in units of about 100 ns (shared/work). `watch_calls`
         passes it to `run`, or less for a short turn. It also limits the real time of one `scan`.
     step_bytes: a batch ends at the next main revision once it holds this many bytes of events, or
         has done the work of one turn.
@@ -286,7 +288,7 @@ cdef class WatchHub:
             assert self.index.check() == census.interests.size(), "the index has unwatched keys"
 
     cdef int use_snapshot(self, RangeReader reader, uint64_t now_us) except -1:
-        """Uses the reader's snapshot for this turn, opening one if necessary."""
+        """Uses the reader's read snapshot for this turn, opening one if necessary."""
         cdef Status rc = STATUS_OK if txn_is_open(reader.txn) else reader.renew_snapshot()
         if rc == STATUS_CORRUPT:
             raise CorruptionError("the store's revision metadata is corrupt")
@@ -568,7 +570,7 @@ cdef class WatchHub:
                     if self.calls.request_space(watcher.stream.call) <= 0:
                         self.park(watcher, group.cursor)
                 if group.watchers.n:
-                    self.lane = lane  # only now, so that a full stream costs no lane its turn
+                    self.lane = lane  # only now, so that a full stream costs no queue its turn
                     self.start_scan(AT_LAG, group.cursor, self.head.cursor)
                     return True
             # The group is empty or has caught up.
@@ -577,29 +579,30 @@ cdef class WatchHub:
         return False
 
     cdef LaggingEntry next_lagging(self, int *lane) noexcept:
-        """Returns the group to serve next, and sets *lane to its lane. There must be a group."""
+        """Returns the group to serve next, and sets *lane to its queue. There must be a group."""
         cdef int64_t start, end
-        # Lag bucket b has the lanes 2b, its sweep, and 2b + 1, for the groups behind that sweep.
-        # `lane_at` has the cursor from which each lane continues.
+        # Lag tier t has the scan queue 2t, and the queue of late groups 2t + 1. `lane_at` has the
+        # cursor from which each queue continues.
         lane[0] = self.lane
         while True:
             lane[0] = (lane[0] + 1) % LANES
-            # The lane's bucket has the cursors [start, end). It starts where the next older one
+            # The queue's tier has the cursors [start, end). It starts where the next older one
             # ends.
             start = self.lag_bucket_end(lane[0] // 2 + 1)
             end = self.lag_bucket_end(lane[0] // 2)
             if is_behind_sweep(lane[0]):
-                # The lane before this one is the bucket's sweep. Only the groups below it count.
+                # The queue before this one is the tier's scan queue. Only the groups below its
+                # cursor are late.
                 end = min(end, self.lane_at[lane[0] - 1])
             first = self.lagging.lower_bound(start)
             ahead = self.lagging.lower_bound(max(start, self.lane_at[lane[0]]))
             if ahead != self.lagging.end() and dereference(ahead).first < end:
                 return ahead
             if first != self.lagging.end() and dereference(first).first < end:
-                return first  # the lane starts again
+                return first  # the queue starts again
 
     cdef int64_t lag_bucket_end(self, int lag_bucket) noexcept:
-        """Returns the cursor just above a lag bucket. Every cursor is in one; 0 is the nearest."""
+        """Returns the cursor just above a lag tier. Every cursor is in one; 0 is the nearest."""
         if lag_bucket == 0:
             return INT64_MAX
         if lag_bucket == LAG_BUCKETS:
@@ -607,23 +610,23 @@ cdef class WatchHub:
         return self.head.cursor - (<int64_t> 1 << (lag_bucket * LAG_BUCKET_BITS))
 
     cdef Status scan(self, uint64_t work_max, uint64_t *work_spent) except STATUS_RAISED nogil:
-        """Reads until the batch is full. Returns STATUS_PAUSED if it has paused.
+        """Reads until the batch is full. Returns STATUS_PAUSED if it has yielded.
 
-        A batch that *ends* is sent. One that *pauses* sends nothing, and reads on in the next turn.
-        It can end only between revisions (invariant 1), so it pauses inside a large one.
+        A batch either ends, and is sent, or it yields: it sends nothing, and reads on in the next
+        turn. It can end only between revisions (invariant 1), so it yields inside a large one.
 
-        It also pauses if it is *late*: real time has used up the turn, because of a slow disk or a
+        It also yields if real time has used up the turn (`is_late`), because of a slow disk or a
         busy processor. If it ended then, a stall of 5 ms would split a history of ten events into
-        two responses, where etcd sends one. But the hub runs one batch at a time. So a late batch
+        two responses, where etcd sends one. But the hub runs one batch at a time. So such a batch
         of lagging watchers does end if new events wait for the head.
 
         All these amounts are in units of work (shared/work):
 
             work_spent        what this call has done; `run` passes 0
-            work_max          what is left of the turn; a full batch pauses there
+            work_max          what is left of the turn; a full batch yields there
             batch_work_spent  what earlier calls have done for this batch
             turn_work         the work of the turn that started the batch; it is full at that much
-            elapsed_units     the real time of this call; at `step_work` the batch is late
+            elapsed_units     the real time of this call; `is_late` from `step_work` on
         """
         cdef const kv_store *ops = &self.reader.store.ops
         cdef uint8_t seek[REC_KEY_BYTES]
@@ -639,7 +642,7 @@ cdef class WatchHub:
         cdef Status rc = STATUS_OK
         cdef Status cursor_status
         # The revision of the last record that was read. It is 0 until there is one, unless the last
-        # call paused inside a revision. So a batch does not end before it has read anything.
+        # call yielded inside a revision. So a batch does not end before it has read anything.
         cdef int64_t last_main = self.scan_main if self.scan_sub else 0
         if store_cursor_open(self.reader.txn, TREE_REVS, &cursor) != STATUS_OK:
             return STATUS_FAILED
@@ -667,7 +670,7 @@ cdef class WatchHub:
                     self.end = <int64_t> main
                     break
                 last_main = <int64_t> main
-                # A full batch must read on to the end of its revision. It pauses there once the
+                # A full batch must read on to the end of its revision. It yields there once the
                 # turn's work is used up. A sub-revision above 0 means "inside a revision".
                 if is_late or (full and work_spent[0] >= work_max and sub):
                     self.scan_main = last_main
@@ -795,8 +798,9 @@ cdef class WatchHub:
         if self.side == AT_HEAD:
             self.head.cursor = self.end
         elif not self.served.empty():
-            # The merged group gets the cursor `end`. A sweep continues there, and so stays with
-            # that group. The other lane continues just above it, and so serves the next group.
+            # The merged group gets the cursor `end`. A catch-up scan continues there, and so stays
+            # with that group. The queue of late groups continues just above it, and so serves the
+            # next group.
             self.lane_at[self.lane] = self.end + 1 if is_behind_sweep(self.lane) else self.end
             # Merging moves each watcher, so it is cheapest to keep the largest group.
             largest = self.served[0]
@@ -820,7 +824,7 @@ cdef class WatchHub:
     # --- a batch: sending -----------------------------------------------------------------------
 
     cdef bint deliver(self, uint64_t work_max, uint64_t *work_spent) except -1:
-        """Serves the watchers of the touched interests. Returns False if the budget ran out."""
+        """Serves the watchers of the ranges with events. Returns False if `work_max` ran out."""
         cdef Watcher *watcher
         while self.next_watcher != NULL or self.next_interest < self.batch.touched.size():
             watcher = self.next_watcher
@@ -832,7 +836,7 @@ cdef class WatchHub:
             else:
                 self.next_watcher = watcher.next[IN_INTEREST]
                 work_spent[0] += 1
-                # An interest also lists the watchers of groups that this batch does not serve.
+                # A watched range also lists the watchers of groups that this batch does not serve.
                 if watcher.group.served:
                     self.serve(watcher, work_spent)
         return True
@@ -889,11 +893,11 @@ cdef class WatchHub:
         while work_spent < work:
             step_spent = 0
             if self.phase == IDLE:
-                self.turn_work = work  # a batch that pauses keeps the size of its first turn
+                self.turn_work = work  # a batch that yields keeps the size of its first turn
                 if not self.start_batch():
                     break
             elif self.phase == SCAN and self.is_batch_compacted():
-                self.clear_batch()  # its revisions were compacted while it was paused
+                self.clear_batch()  # its revisions were compacted since it yielded
                 continue
             if self.phase == SCAN:
                 with nogil:
@@ -909,7 +913,7 @@ cdef class WatchHub:
                 elif rc == STATUS_OK:
                     self.end_scan()
                 elif self.batch.memory_bytes() > self.revision_bytes_max:
-                    # The scan has paused, and the batch is already too large (invariant 8).
+                    # The batch has yielded, and is already too large (invariant 8).
                     self.end_largest_watchers()
             else:
                 if self.deliver(work - work_spent, &step_spent):

@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""Finds the interests that watch a key. See watch_index.pyx."""
+"""Finds the watched ranges that contain a key. See watch_index.pyx."""
 
 from libc.stdint cimport uint8_t, uint64_t
 from libcpp.vector cimport vector

@@ -9,8 +9,6 @@ Single keys are in a chained hash table. Intervals are in a treap ordered by (ke
 node knows which node in its subtree ends last, so a search skips the subtrees that end before the
 key: O(log n + found).
 
-A *treap* is a search tree that is also a heap of random priorities, which keeps it balanced.
-
 Invariants:
 1. No two nodes have the same kind, key and end.
 2. A node's `ends_last` is the node of its subtree that ends last. FROM_KEY has no end.
@@ -162,7 +160,7 @@ cdef void free_nodes(Interest *node) noexcept:
 # --- the index ----------------------------------------------------------------------------------
 
 cdef class InterestIndex:
-    """Owns the nodes. The seed makes it hard for clients to choose keys that share a bucket."""
+    """Owns the nodes. The seed makes it hard for clients to choose keys that collide."""
 
     def __cinit__(self, unsigned long long seed=0):
         self.seed = seed
@@ -212,7 +210,7 @@ cdef class InterestIndex:
         return 0
 
     cdef Interest *acquire(self, kv_slice key, kv_slice end, int kind) except NULL:
-        """Returns a new reference to the interest in this key or interval.
+        """Returns a new reference to the node of this key or interval.
 
         Creates it if necessary.
         """
@@ -243,7 +241,7 @@ cdef class InterestIndex:
         return node
 
     cdef void release(self, Interest *node) noexcept:
-        """Drops a reference. The last one frees the interest."""
+        """Drops a reference. The last one frees the node."""
         node.refs -= 1
         if node.refs:
             return
@@ -255,7 +253,7 @@ cdef class InterestIndex:
         free(node)
 
     cdef int find(self, kv_slice key) except -1 nogil:
-        """Sets `matches` to the interests that contain `key`."""
+        """Sets `matches` to the watched ranges that contain `key`."""
         cdef Interest *node = self.link_to(key, self.hash_of(key))[0] if self.keys else NULL
         self.matches.clear()
         if node != NULL:
@@ -267,7 +265,7 @@ cdef class InterestIndex:
     cdef size_t check(self) except? 0:
         """Asserts that the table and the tree are intact.
 
-        Returns the number of interests. For tests.
+        Returns the number of watched ranges. For tests.
         """
         cdef size_t keys = 0
         for node in self.buckets:

@@ -1,9 +1,8 @@
-"""Drives a gateway's watch hub (`watches/watch_hub`), which has no clock of its own.
+"""Drives a gateway's watch hub (`watch_hub`), which has no clock of its own.
 
-The *hub* holds all watches of this gateway, and reads their events from a snapshot of the database.
-It does a bounded *step* of work in each *turn* of the event loop, so that a watch that lags delays
-no other request for long. It gets a turn when the database has changed, requests have arrived, it
-has unfinished work, or progress notifications are due.
+The hub does one bounded step of work in a turn, so that a watch that lags delays no other request
+for long. It gets a turn when the database has changed, requests have arrived, it has unfinished
+work, or progress notifications are due.
 
 Invariant: without open streams, a turn only checks a flag.
 """

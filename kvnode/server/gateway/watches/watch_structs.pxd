@@ -1,10 +1,8 @@
 # distutils: language = c++
-"""The watch hub's data structures: watchers, and the interests, groups and streams that hold them.
+"""The watch hub's data structures: watchers, and the ranges, groups and streams that hold them.
 
-An *interest* is a watched key or interval.
-
-A stream owns its watchers. An active watcher is also in two linked lists, its interest's and its
-group's. A parked watcher is only in its stream's `parked` list, and a dead one is in no list.
+A stream owns its watchers. An active watcher is also in two linked lists, its watched range's and
+its group's. A parked watcher is only in its stream's `parked` list, and a dead one is in no list.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
@@ -61,14 +59,14 @@ cdef struct Interest:
     kv_slice key  # the bytes of key and end follow the struct
     kv_slice end
     int kind
-    uint32_t refs  # its live watchers, plus one while it is touched
+    uint32_t refs  # its live watchers, plus one while it is `touched`
     uint32_t prevs  # its watchers that want prev_kv
     uint32_t stamps  # those that want stamps
     uint32_t metadata  # and those that want metadata
     WatcherList watchers[2]
     # Used by event_batch.
     bint touched  # the current batch has events for it
-    bint must_search  # it has stopped collecting hits
+    bint must_search  # it has stopped collecting matching events
     uint32_t hit_first
     uint32_t hit_last
     # Used by watch_index.
@@ -79,7 +77,7 @@ cdef struct Interest:
     Interest *ends_last  # in its subtree
     uint64_t priority
 
-# Watchers with the same cursor.
+# Watchers with the same watch cursor.
 cdef cppclass WatcherGroup:
     WatcherList watchers
     int64_t cursor  # the next main revision to send to them
