@@ -3,19 +3,18 @@
 
 Only the leader knows when leases expire, so a gateway can't answer these from its database. The
 requests of one turn are batched into one frame per method and sent to consensus, whose reply is
-split into the clients' responses. leases/lease_service carries the frames
-(net/frames: KEEP_ALIVE and KEPT, LEASE_TIMES, LEASE_IDS).
+split into the clients' responses. `lease_service` carries the frames (net/frames: KEEP_ALIVE and
+KEPT, LEASE_TIMES, LEASE_IDS).
 
 A keep-alive's header carries the revision from before the request was sent. So if the lease expires
 later, no client sees it renewed at a revision that lacks its keys. The keys of LeaseTimeToLive are
 read from this member's database, once it has applied the index in the reply.
 
 In a cluster, a batch costs as much CPU time as about 15 keep-alives in it. So keep-alives are
-*gathered*: a batch waits until it has as many as were open together with the previous one, or until
-`stop_gathering` is called. A client that sends one at a time, and is alone, never waits.
-
-A *listing* builds a response with all keys of a lease, or with all leases, in steps. A *share of a
-turn* is CLIENT_WORK units of CPU work (shared/work).
+batched across turns too: a batch waits until it has as many as were open together with the previous
+one, or until `stop_gathering` is called. For example, if three arrive while a batch of two is
+unanswered, the next batch waits for five. A client that sends one at a time, and is alone, never
+waits.
 
 Invariants:
 1. Each keep-alive gets one response, unless its stream is gone or ends with an error.
@@ -27,10 +26,11 @@ Invariants:
    Its listings are dropped, and start again when it has read.
 5. Renewing a lease requires write access to its keys, listing its keys requires read access, and
    listing all leases requires read access to all their keys. This member's database decides.
-6. Users take turns. A user's keep-alives wait, in order, once it has had its share of a turn. Its
-   listings (lease_listings) run one after the other. Of all users' listings, only one is large.
+6. Users take turns. A user's keep-alives wait, in order, once it has had its share of a turn
+   (CLIENT_WORK in shared/work). Its listings (lease_listings) run one after the other. Of all
+   users' listings, only one is large.
 
-This module has no clock, and knows nothing of quorums. Grants and revokes are in grpc_kv.
+This module has no clock, and knows nothing of quorums. Grants and revokes are in handlers/grpc_kv.
 """
 
 from collections import Counter, OrderedDict, deque
@@ -160,8 +160,8 @@ cdef class LeaseCalls(MethodHandler):
         readonly bint awake  # a turn has been requested
         vector[vector[LeaseRequest]] queued  # by method
         unordered_map[uint64_t, KeepAliveStream] streams
-        dict sent  # by token: batches that wait for their reply
-        dict replied  # by token: batches that wait for this member's database
+        dict sent  # by request number (`token`): batches that wait for their reply
+        dict replied  # likewise: batches that wait for this member's database
         object jobs  # a deque for each user; the first user is next
         ListingJob large  # the one listing that may exceed LARGE_BYTES
         dict blocked  # by call: requests that wait for their clients to read
@@ -170,7 +170,7 @@ cdef class LeaseCalls(MethodHandler):
         uint64_t next_token
         readonly uint64_t open_count  # unanswered requests, without the blocked ones
         readonly uint64_t keep_alives  # received so far
-        uint64_t expected_keep_alives  # the next batch gathers this many
+        uint64_t expected_keep_alives  # the next batch waits for this many
         uint64_t keep_alive_token  # of their latest batch
         uint64_t open_max
         RespHeader head
@@ -360,8 +360,8 @@ cdef class LeaseCalls(MethodHandler):
             if batch.requests.empty():
                 # The checks above may have refused all requests, or queued them again.
                 continue
-            # The frame has the token that its reply repeats, and then the id of each request's
-            # lease.
+            # The frame has the request number that its reply repeats, and then the id of each
+            # request's lease.
             self.scratch.n = 0
             kv_put_u64(&self.scratch, self.next_token)
             if method != LEASES:
@@ -515,7 +515,7 @@ cdef class LeaseCalls(MethodHandler):
             self.replied[kv_load_u64(payload)] = batch
 
     def serve_replies(self, RangeReader reader not None):
-        """Answers the batches whose index the snapshot includes, and continues the listings.
+        """Answers the batches whose index the read snapshot includes, and continues the listings.
 
         Raises CorruptionError if an attached key cannot be read.
         """

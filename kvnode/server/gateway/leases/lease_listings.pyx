@@ -2,7 +2,7 @@
 
 A lease may have a million keys, and listing them at once would stop the gateway's other clients. A
 long Range reads all its steps at one revision. That is impossible here, because the store knows
-only which keys are attached now. So each step sees its own snapshot.
+only which keys are attached now. So each step sees its own read snapshot.
 
 Invariants:
 1. A key that stays attached during the whole listing is listed once. One that is attached or

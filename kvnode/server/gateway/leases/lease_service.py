@@ -1,19 +1,18 @@
 """Forwards keep-alives and lease queries to consensus.
 
-They don't go through the Raft log. The leader's *lessor* keeps each lease's remaining time in
-memory, and answers them.
+They don't go through the Raft log. The leader's lessor (state/lessor.py) keeps each lease's
+remaining time in memory, and answers them.
 
-`leases/lease_calls` batches the requests of a turn, and this module sends one frame per
-kind.
+`lease_calls` batches the requests of a turn, and this module sends one frame per kind.
 
 Invariants:
   1. A request is sent again when consensus restarts, the leader changes, or the response is
      overdue. That ends at its deadline, or when its callers have left.
-  2. From its first keep-alive on, the gateway writes a heartbeat every QUIET_SECONDS. The
-     lessor pauses its clock while the heartbeat is missing (state/lessor.py). Otherwise a frozen
-     gateway would let leases expire whose keep-alives wait in its sockets. The heartbeat is in
-     shared memory, so this covers only the gateways of the member that leads. If the gateway
-     dies, the pause lasts until its successor serves clients.
+  2. From its first keep-alive on, the gateway writes a process heartbeat every QUIET_SECONDS. The
+     lessor pauses its clock while the heartbeat is missing. Otherwise a frozen gateway would let
+     leases expire whose keep-alives wait in its sockets. The heartbeat is in shared memory, so this
+     covers only the gateways of the member that leads. If the gateway dies, the pause lasts until
+     its successor serves clients.
   3. Without lease requests, a turn of the gateway only checks `calls.wants_turn`.
   4. A keep-alive waits at most GATHER_SECONDS for others to share its frame.
 """
