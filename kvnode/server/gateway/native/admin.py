@@ -1,14 +1,16 @@
 """The parts of the native protocol that Python handles: the handshake and infrequent requests.
 
 The compiled parser serves key-value requests itself. For the rest, such as those about users and
-members, it queues *events*, which this module takes once per turn of the event loop.
+members, it queues events, which this module takes once per turn of the event loop.
 
 These requests use the same handlers as gRPC. One message can hold many of them, and Python is slow.
 So they are queued, and each turn starts only a few for each connection. A connection is named by
-its slot, `conn`, and a `reuse_count`. So a late response can't reach the next client in that slot.
+its number, `conn`, and a `reuse_count`. So a late response can't reach the next client with that
+number.
 
-A *guarded* callback closes its connection if it raises, so that the gateway keeps serving the
-others. `maybe_measure` checks the memory of the process, which the handlers may have increased.
+A callback's errors are contained: if it raises, only its connection is closed, and the gateway
+keeps serving the others. `maybe_measure` checks the memory of the process, which the handlers may
+have increased.
 """
 
 from __future__ import annotations
@@ -72,7 +74,7 @@ class NativeAdmin:
         self.batch_bytes_max = batch_bytes_max
         self.slow_log = slow_log
         self.waiting: dict[ConnectionKey, deque[NativeCall]] = {}
-        """The requests that have not been started, by connection and generation."""
+        """The requests that have not been started, by connection number and reuse count."""
         self.wants_turn = False
         # A started request of WAITING_KINDS may wait for minutes, such as a login for bcrypt. Its
         # memory is charged to its connection meanwhile.

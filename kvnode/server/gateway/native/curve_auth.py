@@ -3,7 +3,7 @@
 libzmq encrypts the connection and verifies that the client owns its key. It then sends a ZAP
 request (ZeroMQ RFC 27), and this module checks the key against --zmq-allowed-keys-file. The file is
 reloaded when it changes, which does not affect connected clients. libzmq doesn't know the client's
-address, so `native/native_sockets` logs a refusal.
+address, so `native_sockets` logs a refusal.
 
 A request has seven frames: version, id, domain, address, identity, "CURVE", and the 32-byte key.
 A response has six: version, id, 200 or 400, reason, user, and metadata.

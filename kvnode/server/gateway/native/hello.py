@@ -1,10 +1,10 @@
 """The handshake of the native protocol.
 
-A client's first message is HELLO. The response gives it its limits and, if it asks, a *session*. A
+A client's first message is HELLO. The response gives it its limits and, if it asks, a session. A
 session is stored on all members, and remembers the outcomes of the client's recent writes. So the
 client can resume it on another member and resend a write, which is still executed only once.
 
-To wait for a *read index* is to wait until this member has applied all acknowledged writes.
+Some steps wait for a read index, so that this member has applied all acknowledged writes.
 """
 
 from collections.abc import Callable

@@ -6,14 +6,13 @@ connection is a routing id of the ROUTER socket. Its responses are batched into 
 turn. The socket belongs to pyzmq, whose libzmq functions are called by address
 (`net/zeromq/zmq_library`). It is not thread-safe.
 
-A client's *credit* is the bytes of unanswered requests that it may have. A connection's *number* is
-its index in the table, and is reused. Its *generation* rises with each reuse, so that a late
-response never reaches the next client. A connection ends with ERROR or GOODBYE, but its socket
-(`native_sockets`) stays open, and the client's next message starts a new one.
+A connection's number is its index in the table, and is reused. Its reuse count rises each time, so
+that a late response never reaches the next client. A connection ends with ERROR or GOODBYE, but its
+socket (`native_sockets`) stays open, and the client's next message starts a new one.
 
 Invariants:
-  1. A connection whose unanswered requests exceed its credit is closed.
-  2. A RequestHandle holds the connection's number and generation, and the client's request id.
+  1. A connection whose unanswered requests have more bytes than its credit is closed.
+  2. A RequestHandle holds the connection's number and reuse count, and the client's request id.
   3. Unread responses are charged to the client's account, where further requests then wait. A
      client with too many waiting requests is disconnected.
   4. A routing id is never reused, and no client can choose one (net/zeromq/router). So a login
@@ -669,7 +668,7 @@ cdef class NativeConnections(ResponseWriter):
     def take_events(self) -> list:
         """Returns and clears the events that Python handles.
 
-        Each is (name, number, generation, *details). "hello" adds the message's body, and "closed"
+        Each is (name, number, reuse_count, *details). "hello" adds the message's body, and "closed"
         nothing. "request" adds its id, size, kind, body, ClientIdentity, and arrival in
         microseconds.
         """

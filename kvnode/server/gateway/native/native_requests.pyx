@@ -5,15 +5,15 @@
 streams to `native_streams`. Rare messages (HELLO, administration) become events for Python.
 `native_connections` sends the responses.
 
-Two limits bound the memory for a connection. Its *credit* is how many bytes of unanswered requests
-it may have. The client is told that number, and loses the connection if it sends more. Its
-*account* counts the bytes that the gateway holds for it, including responses
-(admission/memory_accounts). An `AccountHolder` adds bytes to an account, and subtracts them again.
+Two limits bound the memory for a connection. Its credit limits the bytes of its unanswered
+requests. The client is told that number, and loses the connection if it sends more. Its account
+counts the bytes that the gateway holds for it, including responses (admission/memory_accounts). An
+`AccountHolder` adds bytes to an account, and subtracts them again.
 
 `drain` always empties the ROUTER, so that libzmq holds nothing for long. But one message can hold a
-million requests, its *items*, and other clients must not wait for all of them. So after QUEUE_WORK
-units of work (shared/work), the remaining items and messages wait in the *backlog* of their socket
-(`native_sockets`). In an overload, all messages do. The sockets with a backlog take turns.
+million items, and other clients must not wait for all of them. So after QUEUE_WORK units of work
+(shared/work), the rest waits among the unhandled messages of its socket (`native_sockets`). In an
+overload, all messages do. The sockets with unhandled messages take turns.
 
 A rate limit holds single requests back, so pings and keep-alives overtake them.
 
@@ -90,7 +90,7 @@ from kvnode._core.shared.refusals import NO_MEMORY
 
 cdef enum:
     WORK_MESSAGE = 64  # besides the work for its requests
-    SOCKET_WORK_MIN = 1024  # the least share of a backlog, however many there are
+    SOCKET_WORK_MIN = 1024  # the least share of a socket, however many have unhandled messages
     HELD_BYTES = 1024  # the cost of a request that waits for a rate limit, besides its bytes
     CHECK_ITEMS = 1024  # memory is checked after this many items of a message
     RECEIVING_US = 100000  # the shortest time between two RECEIVING messages
@@ -135,7 +135,7 @@ cdef class HeldRequest:
 
 
 cdef class RemainingItems:
-    """The rest of a REQUESTS message. It waits in a backlog, in place of that message."""
+    """The rest of a REQUESTS message. It takes that message's place among the unhandled."""
 
     cdef uint64_t key  # of its connection
     cdef NativeHeader header  # its `count` is the number of items left
@@ -269,7 +269,7 @@ cdef class NativeRequests:
             self.refuse_multipart(connections.conn_of(socket), first_bytes=size)
             return 1
         cdef const uint8_t *p = <const uint8_t *> connections.zmq.data(frame)
-        # A message must not overtake the backlog of its socket.
+        # A message must not overtake the unhandled messages of its socket.
         if len(socket.unhandled) or work_done() >= until:
             self.postpone(socket, p[:size])
             return 0
@@ -294,7 +294,7 @@ cdef class NativeRequests:
         return socket.push_unhandled(message)
 
     cdef int serve_ready_sockets(self) except -1:
-        """Gives equal shares of QUEUE_WORK to the next backlogs. Returns how many it has served."""
+        """Gives equal shares of QUEUE_WORK to the next sockets. Returns how many it has served."""
         cdef uint64_t share = max(QUEUE_WORK // len(self.ready_sockets), SOCKET_WORK_MIN)
         cdef uint64_t until = work_done() + QUEUE_WORK
         cdef int count = 0

@@ -17,8 +17,8 @@ cdef enum SocketState:
 cdef enum InputWait:
     NOT_WAITING
     FOR_HANDSHAKE  # for the state OPEN, or for libzmq's answer to the last command
-    FOR_FLOOD_SHARE  # it sends heartbeats too fast
-    FOR_GATEWAY  # it is ahead
+    FOR_FLOOD_SHARE  # it sends ZMTP heartbeats too fast
+    FOR_GATEWAY  # it is over its receive limit
     FOR_MEMORY  # for its turn to finish a large frame, or a message in pieces
 
 
@@ -37,7 +37,7 @@ cdef class NativeSocket:
     cdef int64_t charged  # see `recount`
     cdef int faults  # messages that were answered with ERROR
     cdef int64_t allowance  # the message bytes that it may still send before a HELLO is accepted
-    cdef int sweeps  # since it was accepted
+    cdef int sweeps  # timeout checks since it was accepted
     cdef int stalled_sweeps  # since a frame was delivered, while some are undelivered
 
     cdef ClientFrames input

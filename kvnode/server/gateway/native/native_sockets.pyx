@@ -3,25 +3,26 @@
 
 libzmq trusts parts of its input, and buffers it without a limit in bytes. So the gateway accepts
 the connections itself, and connects each to the ROUTER through a Unix socket. It passes on only
-whole frames, which it has checked (net/zmtp) and charged to the client's account:
+whole ZMTP frames, which it has checked (`zmtp`) and charged to the client's account:
 
     client --TCP--> `unread` --Unix socket--> libzmq --ROUTER--> `unhandled`
 
-A frame is *undelivered* while libzmq has it. `native_requests` empties the ROUTER in every turn,
-and leaves in a socket's *backlog* the messages for which it has no time. A client is *ahead* while
-too many of its messages are undelivered or in the backlog. Its connection is then not read.
+A frame is undelivered while libzmq has it. `native_requests` empties the ROUTER in every turn, and
+leaves in `unhandled` the messages for which it has no time. A client with too many undelivered or
+unhandled messages is over its receive limit (`is_ahead`), and its connection is not read.
 
 Invariants:
   1. A socket stays charged until libzmq has closed its end, and the ROUTER has been emptied since.
   2. A message names its sender only by libzmq's descriptor, which may have been closed and reused.
      So a socket becomes OPEN only if the ROUTER has been emptied since libzmq accepted it. No
      message of the descriptor's previous owner is left by then.
-  3. A heartbeat may have a time to live, after which libzmq closes the connection unless a frame
-     has followed. So just after one, only a flood waits, or a large frame while memory is tight.
+  3. A ZMTP heartbeat may have a time to live, after which libzmq closes the connection unless a
+     frame has followed. So the frame after a heartbeat does not wait, unless it belongs to a flood
+     of heartbeats, or is large and arrives under memory pressure.
   4. libzmq's output is not read while the client doesn't read. Responses then wait in libzmq, where
      `native_connections` limits them.
 
-This module does no I/O itself. native/connector creates the transports.
+This module does no I/O itself. `connector` creates the transports.
 """
 
 from collections import deque
@@ -43,7 +44,7 @@ from kvnode.base.limits import MIB, NATIVE_CONNECTION_BYTES
 
 cdef enum:
     READ_BYTES = 131072
-    SHORT_READ_BYTES = 4096  # while memory is tight, and before a HELLO has been accepted
+    SHORT_READ_BYTES = 4096  # under memory pressure, and before a HELLO has been accepted
     AHEAD_BYTES = 1048576
     AHEAD_FRAMES = 256
 
@@ -62,7 +63,7 @@ cdef enum:
     # may also be the start of a message that never ends.
     UNANSWERED_MAX = 1024
 
-    HELLO_SWEEPS = HELLO_MS // 1000  # counted in sweeps, so that a frozen gateway ends nobody
+    HELLO_SWEEPS = HELLO_MS // 1000  # counts timeout checks, so a frozen gateway ends nobody
     SOCKET_ADDRESS_BYTES = 110
     FAMILY_BYTES = 2
 
@@ -70,7 +71,7 @@ cdef double FLOOD_SECONDS = 0.001
 
 
 cdef inline bint is_tight(MemoryAccounts accounts) noexcept:
-    """Unlike `for_gateway`, this ignores an overload, in which clients may still fill backlogs."""
+    """Unlike `for_gateway`, this ignores an overload, in which messages are still read."""
     return accounts.exhausted or accounts.held_bytes() > accounts.pools.tight
 
 
@@ -213,9 +214,10 @@ cdef class NativeSocket:
             self.metadata_bytes += frame.content
 
     cdef bint is_ahead(self) except -1:
-        """While memory is tight, a client may have only one message that is not handled.
+        """Returns whether the client is over its receive limit.
 
-        The pieces of an admitted message count as one.
+        Under memory pressure, that limit is one message. The pieces of an admitted message count as
+        one.
         """
         cdef int64_t size = self.frame_bytes + self.unhandled_bytes
         cdef int64_t frames = self.frames + len(self.unhandled)
@@ -227,7 +229,7 @@ cdef class NativeSocket:
         return is_tight(self.table.accounts) and not has_turn
 
     cdef bint wait_for_turn(self, int64_t size) except -1:
-        """Large messages take turns while memory is tight, in one queue with those of gRPC."""
+        """Large messages take turns under memory pressure, in one queue with those of gRPC."""
         if not is_tight(self.table.accounts):
             return False
         return self.holder.wait_if_congested(self.pass_later, size)
@@ -283,13 +285,13 @@ cdef class NativeSocket:
         return self.on_handled()
 
     cdef int push_unhandled(self, message) except -1:
-        """Adds a message to the backlog. It may be any object with a length."""
+        """Adds an unhandled message. It may be any object with a length."""
         self.unhandled.append(message)
         self.unhandled_bytes += len(message)
         return self.recount()
 
     cdef int replace_first(self, rest) except -1:
-        """Replaces the backlog's first message by its rest, or removes it if that is None."""
+        """Replaces the first unhandled message by its rest, or removes it if that is None."""
         if self.unhandled:  # `end` may have removed all
             self.unhandled_bytes -= len(self.unhandled.popleft())
             if rest is not None:

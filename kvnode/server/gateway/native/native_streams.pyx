@@ -1,7 +1,7 @@
 # distutils: language = c++
 """Streams of native clients: requests that get several responses, such as Watch.
 
-Each stream is a local call (`http2.python_calls`) to the matching gRPC method, so it has the same
+Each stream is a local call (grpc/python_calls) to the matching gRPC method, so it has the same
 implementation, limits and admission as a gRPC call. When the streams are flushed, the call's
 messages become responses on the connection.
 

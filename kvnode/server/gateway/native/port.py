@@ -1,15 +1,14 @@
 """The native port of a gateway: the ROUTER socket of --listen-zmq-urls and its connections.
 
-This module decides when the socket is read. `native_sockets` carries each TCP
-connection to the ROUTER, `native_requests` parses the messages, and `native_connections` sends the
-responses. `admin` handles the handshake. `ports/listener` accepts the connections.
-
-The gateway is *overloaded* while too many requests have no result yet.
+This module decides when the socket is read. `native_sockets` carries each TCP connection to the
+ROUTER, `native_requests` parses the messages, and `native_connections` sends the responses. `admin`
+handles the handshake. `ports/listener` accepts the connections.
 
 Invariants:
   1. Only the gateway connects to the ROUTER. It listens in the node's private folder.
-  2. No message is handled while the gateway is overloaded. Clients that go on sending get ahead,
-     and are then no longer read.
+  2. No message is handled while the gateway is overloaded, which here means that too many requests
+     have no result yet (`OpenProposals.is_full`). Clients that go on sending reach their receive
+     limit, and are then no longer read.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Charges the native requests that may wait for minutes to their connections.
 
-Such a request holds memory while it waits, and a client could send any number of them. A *charge*
-counts those bytes against the connection's memory, and a connection with too many is closed. On the
-etcd port, a call's stream does the same.
+Such a request holds memory while it waits, and a client could send any number of them. So its bytes
+are charged to the connection's account, and a connection with too many is closed. On the etcd port,
+a call's stream does the same.
 """
 
 from collections.abc import Callable, Hashable
@@ -22,7 +22,7 @@ WAITING_KINDS = {
 WAITING_BYTES = 6144  # the Python objects of one request, besides its message
 
 ConnectionKey = tuple[int, int]
-"""A connection's number and generation."""
+"""A connection's number and reuse count."""
 
 
 class WaitingRequests:

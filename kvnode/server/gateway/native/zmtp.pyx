@@ -4,7 +4,7 @@ ZMTP is ZeroMQ's wire protocol (RFC 37, and RFC 26 for CURVE). libzmq 4.3.5 trus
 input, so `ClientFrames` accepts only what a client of the native protocol needs. `RouterFrames`
 follows libzmq's output. Neither does any I/O or keeps any input.
 
-Each side first sends a *greeting* of 64 bytes:
+Each side first sends a greeting of 64 bytes:
 
     0   0xff, 8 bytes of padding, and an odd byte
     10  u8  major version, at least 3
@@ -20,7 +20,7 @@ Frames follow:
 
 Worked example, a heartbeat with a time to live of one second: `04 07 04 50494e47 000a`.
 
-The client's *handshake* is the command READY, or with CURVE, HELLO and INITIATE. After that, only
+The client's handshake is the command READY, or with CURVE, HELLO and INITIATE. After that, only
 messages and the heartbeats PING and PONG are allowed.
 
 CURVE hides the flags and the command's name, so only the size tells a heartbeat from a message.
