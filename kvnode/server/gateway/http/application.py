@@ -82,7 +82,7 @@ class Application:
         self.json_gateway = JsonGateway(site) if has_json else None
 
     def start(self, exchange: Exchange) -> Steps[None]:
-        """Return the steps that serve an exchange."""
+        """Return the handler generator that serves an exchange."""
         request = exchange.request
         if request.path.startswith("/v3beta/"):
             request.path = request.path.replace("/v3beta/", "/v3/", 1)

@@ -1,14 +1,14 @@
 """One request and its response, as the application sees them over HTTP/1.1, HTTP/2 or a WebSocket.
 
-The application serves an exchange with a generator, its *steps*. It yields when it has to wait, and
-the exchange resumes it after every event: more input, room for output, or a call of `wake`. So a
-wait looks like `while not condition: yield`. An asyncio task with its futures and timeouts would
-cost more than all the rest of a small request.
+The application serves an exchange with a handler generator (`Steps`). That yields when it has to
+wait, and the exchange resumes it after every event: more input, room for output, or a call of
+`wake`. So a wait looks like `while not condition: yield`. An asyncio task with its futures and
+timeouts would cost more than all the rest of a small request.
 
 Invariants:
-  1. The steps are closed as soon as the client is gone, which runs their `finally` blocks.
-  2. An exception in them ends only this exchange.
-  3. What they `charge` is refunded when they end.
+  1. The generator is closed as soon as the client is gone, which runs its `finally` blocks.
+  2. An exception in it ends only this exchange.
+  3. What it has passed to `charge` is refunded when it ends.
 """
 
 from __future__ import annotations
@@ -125,7 +125,7 @@ class Exchange:
         return self._take_input()
 
     def read_with(self, reader: Callable[[], None]) -> None:
-        """Call `reader` now, and whenever there is more to `take`, until the steps end."""
+        """Call `reader` now, and whenever there is more to `take`, until the generator ends."""
         self._reader = reader
         reader()
 
@@ -183,7 +183,7 @@ class Exchange:
         return future.result()
 
     def wake(self) -> None:
-        """Resume the steps, because what they wait for may have happened."""
+        """Resume the generator, because what it waits for may have happened."""
         self._resume()
 
     # --- for the protocol -----------------------------------------------------------------------
@@ -207,7 +207,7 @@ class Exchange:
         self._resume()
 
     def _resume(self) -> None:
-        # Running steps need no second call, because they test their condition before they yield.
+        # A running generator needs no second call, because it tests its condition before it yields.
         if self._steps is None or self._is_running:
             return
         self._is_running = True
@@ -236,10 +236,10 @@ class Exchange:
         raise NotImplementedError
 
     def _on_step_end(self) -> None:
-        """Is called whenever the steps have yielded or ended."""
+        """Is called whenever the generator has yielded or ended."""
 
     def _on_served(self) -> None:
-        """Is called when the steps have ended, also if the response is incomplete."""
+        """Is called when the generator has ended, also if the response is incomplete."""
         raise NotImplementedError
 
 

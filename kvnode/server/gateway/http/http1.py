@@ -6,7 +6,8 @@ Invariants:
   1. Only `RequestParser` decides where a request ends.
   2. A connection handles one request at a time, and at most one in each iteration of the loop.
      Pipelined data is not parsed until the previous response is complete, and has mostly been read.
-  3. A truncated body gets 400. The application's steps are closed, so it executes nothing.
+  3. A truncated body gets 400. The application's handler generator is closed, so it executes
+     nothing.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ _websocket_module: ModuleType | None = None
 """It is loaded when the first client opens a WebSocket."""
 
 UNSENT_BYTES_MAX = 4 * limits.KIB
-"""More output is passed to the transport before its step ends."""
+"""More output is passed to the transport before the handler generator yields."""
 
 _LIMIT_REASONS = {408: "its headers did not arrive in time", 431: refusals.LARGE_HEADERS}
 
@@ -341,13 +342,13 @@ class Http1Exchange(Exchange):
         self.body = b""
         """What has arrived since the last `take`. Reading pauses before this gets large."""
         self.unsent = b""
-        """The output of the current step. Its parts share a system call and a packet."""
+        """The output since the generator last yielded. It shares a system call and a packet."""
         self.chunked = False
         self.in_chunk = False
         """Only a part of the response's current chunk has been sent."""
 
     def feed(self, data: bytes) -> None:
-        """Add to the body. The steps also learn of its end, and of a half-close."""
+        """Add to the body. The generator also learns of its end, and of a half-close."""
         self.body += data
         self.on_input()
         if self.connection.eof:

@@ -1,8 +1,8 @@
 # cython: boundscheck=True, wraparound=True
 """Splits the input of an HTTP/1.1 connection into requests (RFC 9112). It does no I/O.
 
-A request's *head* is its request line and its headers. The input is untrusted. A head is read
-through a `kv_rd`, and everything else through Python's checked operations.
+A request head is the request line and the headers. The input is untrusted. A head is read through a
+`kv_rd`, and everything else through Python's checked operations.
 
 h11 needs 45 microseconds for a small request, which is a third of all that etcd spends on it. It is
 the reference in the tests. httptools loses the body of a request that offers `Upgrade: h2c`.

@@ -125,7 +125,7 @@ class JsonCall:
         self.received_bytes = 0
         self.status = None
         self.is_paused = False
-        yield from self.wait_turn()  # the steps may be running in a callback of the old call
+        yield from self.wait_turn()  # this generator may be running in a callback of the old call
         if self.timeout is not None:
             self.timeout = self.deadline - time.monotonic()
 

@@ -6,8 +6,8 @@ base64 for bytes, and names for known enum values. Unknown fields, and those wit
 value, are omitted.
 
 A message's fields may be encoded in any order, and the items of a list need not be adjacent. So
-the encoder first scans a message for each field's *span*: the bytes from its first occurrence to
-its last. It then writes the fields in the order of their numbers, as etcd does.
+the encoder first scans a message for each field's extent (`spans`): the bytes from its first
+occurrence to its last. It then writes the fields in the order of their numbers, as etcd does.
 
 Invariants:
   1. Parsing the output with `google.protobuf.json_format` yields the original message.
@@ -136,7 +136,7 @@ cdef class JsonEncoder:
     The text starts with `prefix` and ends with `suffix`.
     """
 
-    cdef list inputs  # the bytes that the spans point into
+    cdef list inputs  # the bytes that `spans` point into
     cdef bytes suffix
     cdef vector[OpenMessage] stack
     cdef vector[kv_slice] spans  # the unwritten part of each field of the open messages
@@ -198,7 +198,7 @@ cdef class JsonEncoder:
         return 0
 
     cdef int open_message(self, MessageTable table, kv_slice message) except -1:
-        """Finds the spans of a message's fields, and starts its object."""
+        """Finds the extents of a message's fields, and starts its object."""
         cdef size_t first_span = self.spans.size()
         cdef Py_ssize_t count = len(table.fields), index = 0
         cdef Fields fields = fields_of(message.p, message.n)
@@ -250,7 +250,7 @@ cdef class JsonEncoder:
         return True
 
     cdef int write_item(self, OpenMessage *message, Field field, kv_slice *span) except -1:
-        """Writes the first occurrence that is left in the span of a list, and removes it."""
+        """Writes the first occurrence that is left in the extent of a list, and removes it."""
         cdef Fields fields = fields_of(span.p, span.n)
         cdef kv_rd packed
         while next_field(&fields) and not belongs_to(&fields, field):

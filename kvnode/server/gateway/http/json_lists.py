@@ -1,15 +1,15 @@
 """Serves a JSON Range over many keys, which is called a *list* here.
 
 Its response must be one HTTP chunk (see `json_call`), and a chunk starts with its size. But a list
-may not fit into memory. So it is read as a RangeStream in two passes: the first measures its JSON,
-and the second sends it. A short list is sent after the first pass.
+may not fit into memory. So it is read twice, each time by one RangeStream (`_Pass`). The first pass
+measures its JSON, and the second sends it. A short list is sent after the first pass.
 
 Invariants:
   1. Only the current part of a list is in memory, and it is charged to the client.
-  2. Both passes read the same revision. The *summary*, which is every field except the keys, comes
+  2. Both passes read the same revision. The summary, which is every field except the keys, comes
      from the first.
   3. If that revision is compacted before the second pass begins, a plain Range is executed instead.
-     Its response is held whole, like that of any other unary call.
+     Its response is fully buffered, like that of any other unary call.
 """
 
 from kvnode._core.mvcc.range_reader import is_filtered
@@ -44,7 +44,7 @@ def may_be_large(encoded: bytes) -> bool:
 
 
 class _Pass:
-    """One RangeStream, read in *parts*. Each is an encoded RangeResponse.
+    """One RangeStream, read in parts. Each is an encoded RangeResponse.
 
     Only the last part has a header and the other fields, and only the last may have no keys.
     """

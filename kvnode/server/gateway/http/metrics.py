@@ -1,13 +1,13 @@
 """Renders /metrics in the Prometheus text format.
 
-Each process of the node counts in its own *region* of shared memory. A *meter* is a metric that is
-counted there, and has a numbered *series* for each combination of labels.
+Each process of the node counts in its own region of shared memory. See _core/shared for meters and
+their series.
 
 `_core/shared/metrics.py` lists the metrics. This module adds up the counted ones, and computes the
 values of the others.
 
-A page has about 2,000 samples, so the text before each value, its *selector*, is formatted once and
-kept. The values are read for each scrape.
+A page has about 2,000 samples, so each sample's name and labels (`_selector`) are formatted once
+and kept. The values are read for each scrape.
 
 prometheus_client is not used: it renames counters that don't end in `_total`, and importing it
 takes 20 ms and 3 MiB.
@@ -48,7 +48,7 @@ RPC_METERS = (
 """They have a series for each RPC. `_add_rpcs` reports the counters even while they are 0."""
 ALARMS = {1: "NOSPACE", 2: "CORRUPT"}
 OF_FULLEST_GATEWAY = (metrics.CONNECTIONS_BYTES, metrics.CONNECTIONS_LIMIT_BYTES)
-"""A sum of these would hide one full gateway from the alert."""
+"""A sum of these would hide one gateway at its limit from the alert."""
 
 
 @dataclass
@@ -118,7 +118,7 @@ class MetricsPage:
         self.texts[metric] += _selector(metric.name, tuple(labels.items())) + _format_number(value)
 
     def add_all(self, metric: Metric, selectors: Collection[str], values: Iterable[float]) -> None:
-        """Add a sample for each selector."""
+        """Add a sample for each name with labels in `selectors`."""
         parts = [""] * (2 * len(selectors))
         parts[::2] = selectors
         parts[1::2] = map(_format_number, values)
@@ -248,7 +248,7 @@ _RPC_LABELS = {
 
 @functools.cache
 def _rpc_selectors(meter: Meter) -> dict[int, str]:
-    """Return the selectors of a counter, by series. In RPCS_HANDLED, an RPC has one per code."""
+    """Return a counter's name and labels, by series. In RPCS_HANDLED, an RPC has one per code."""
     codes: Sequence[Labels] = [()]
     if meter is metrics.RPCS_HANDLED:
         codes = [(("grpc_code", name),) for name in metrics.GRPC_CODE_NAMES]

@@ -1,7 +1,7 @@
 """Decides which web pages may call a node.
 
 A browser lets every page send a POST or open a WebSocket to any address, loopback included. It
-names the page's *origin*, such as http://page.example, in the header Origin, which the page can't
+names the page's origin, such as http://page.example, in the header Origin, which the page can't
 forge. Other clients send no Origin, or the address that they connect to, as websocket-client does.
 """
 

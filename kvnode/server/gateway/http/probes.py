@@ -79,8 +79,8 @@ def _query(exchange: Exchange) -> dict[str, list[str]]:
 def own_alarms(status: MemberStatus) -> list[str]:
     """Return the names of the active alarms, except those for another member's quarantine.
 
-    A member in *quarantine* serves nothing while its corrupt database is replaced. Its CORRUPT
-    alarm is visible on all members, but must not take the healthy ones out of a load balancer.
+    A member in quarantine serves nothing while its corrupt database is replaced. Its CORRUPT alarm
+    is visible on all members, but must not take the healthy ones out of a load balancer.
     """
     return [
         ALARMS.get(alarm, "UNKNOWN")
