@@ -1,8 +1,8 @@
 """RPCs that a gateway calls on itself, from coroutines.
 
-Locks and elections are built on the gRPC services. A *local call* takes the path of
-a client's call, but without a socket. So each RPC has one implementation, with the same permission
-checks. It advances in *turns*, in which the gateway handles all its queued requests.
+Locks and elections are built on the gRPC services. A *local call* takes the path of a client's
+call, but without a socket. So each RPC has one implementation, with the same permission checks.
+Like a client's call, it advances only in the gateway's turns.
 """
 
 import asyncio

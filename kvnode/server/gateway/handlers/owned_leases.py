@@ -1,8 +1,8 @@
 """The handler of kvnodepb.LeaseOwners/Owned.
 
-A lease's *owner* is the user and the address that requested it. A client lists an owner's leases
-here, page by page, in order to *purge* them. The Purge RPC needs no handler, because it takes the
-path of a LeaseRevoke.
+A lease's owner is the user and the address that requested it. A client lists an owner's leases
+here, page by page, in order to purge them (codec/lease_messages). The Purge RPC needs no handler,
+because it takes the path of a LeaseRevoke.
 """
 
 from google.protobuf.message import Message

@@ -1,7 +1,7 @@
 """Handlers of kvnodepb.Upgrade. The rules are in server/consensus/upgrade.
 
-A *format* is the version of what members store and send. Upgraded members keep writing the old one,
-which is *in force*, until the operator finishes the upgrade. Until then, a downgrade is possible.
+Upgraded members keep storing and sending the old format (see the glossary), which stays in force
+until the operator finishes the upgrade. Until then, a downgrade is possible.
 """
 
 from google.protobuf.message import Message
