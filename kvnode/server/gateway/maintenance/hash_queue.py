@@ -1,7 +1,7 @@
 """Computes Hash and HashKV, one step per turn.
 
 A hash reads the whole history. In one piece, it would keep the gateway from serving anybody else.
-So each iteration of the event loop, a *turn*, computes a step with a new snapshot.
+So each turn computes one step, with a new read snapshot.
 
 Between two steps, garbage collection (GC) may delete records that a compaction has made obsolete,
 and that the hash still needs. So the gateway publishes the hash's lowest revision, and GC waits for
@@ -10,7 +10,8 @@ fails as compacted, because its caller may have no timeout.
 
 Invariant: hashes run one at a time and use at most HASH_WORK per turn.
 
-Any number may wait, because each is charged to its connection, and leaves with it.
+Any number of requests may wait, because each is charged to its connection, and is dropped when that
+closes.
 """
 
 from collections import OrderedDict
