@@ -3,7 +3,12 @@
     plan = pipeline.plan(client, "config/", prefix="/shop/", prune=True)
     result = plan.apply()
 
-It is an ordinary client of kvnode or etcd, and keeps no state. See docs/reference/import.md.
+It is an ordinary client of kvnode or etcd, and keeps no state. See docs/reference/import.md, and
+the glossary for source, plan, prune, publish, guard and stamp. Read planning/plans first.
+
+The *target prefix* is the part of the store that a plan changes. A source may be larger than the
+memory, so its records wait in a *spool*: a list that moves to a temporary file when it grows. They
+are sorted in pieces that fit into memory, the *sorted runs*, which are then merged.
 
 The data of an import flows through the first three folders:
 

@@ -1,8 +1,4 @@
-"""A change of one key, and a summary of many.
-
-A *plan* compares a *source*, such as a folder of files, with the store, and then writes the
-differences.
-"""
+"""A change of one key, and a summary of many."""
 
 from __future__ import annotations
 

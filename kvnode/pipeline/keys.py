@@ -1,4 +1,4 @@
-"""The rules for keys: which ones belong to a target, and how they are printed."""
+"""The rules for keys: which ones belong to a target prefix, and how they are printed."""
 
 import os
 import re

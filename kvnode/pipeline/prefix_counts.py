@@ -1,4 +1,4 @@
-"""Looks whether a prefix or a pattern selects keys, and for what may have been meant.
+"""Checks that a prefix or a pattern selects keys, and otherwise suggests what was meant.
 
 A hint such as "/shop/ has 3" needs a count. The user may lack the permission to count there. The
 hint is then omitted, and the command continues.

@@ -1,10 +1,8 @@
 """The interfaces through which the pipeline reads history from a backup archive.
 
-A compaction removes a cluster's history, but the backup *archive* still has it. With --archive, the
-commands that compare, export and list changes (the *pipeline*) read through these interfaces. A
-*stamp* is the time, author and message of a revision.
-
-kvnode/backup/pipeline_source implements it.
+A compaction removes a cluster's history, but the backup archive still has it. With --archive, the
+commands that compare, export and list changes read through these interfaces. backup/pipeline_source
+implements them.
 """
 
 from __future__ import annotations
@@ -54,7 +52,7 @@ class Excerpt(ABC):
     def past_events(
         self, key: bytes, range_end: bytes, *, start_revision: int, **options: bool
     ) -> Iterator[list[Event]]:
-        """Yields the changes up to the excerpt's last revision, in lists of whole revisions.
+        """Yields the changes up to this `Excerpt`'s last revision, in lists of whole revisions.
 
         They have their stamps, whatever the `options`.
         """

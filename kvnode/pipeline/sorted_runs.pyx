@@ -1,6 +1,6 @@
 """Sorts and merges encoded items by key, without a Python object for each item.
 
-A *run* is a sorted sequence of *frames*. It is stored in blocks, each with whole frames:
+A sorted run is stored in blocks, and no item spans two blocks. Each item is encoded like this:
 
     offset  size  content
     0       4     K, the size of the key, little-endian
@@ -190,7 +190,7 @@ cdef class UnsortedRun:
                 frame = frame_after(frame)
             qsort(entries, self.item_count, sizeof(SortEntry), compare_entries)
             for i in range(self.item_count):
-                # In their new order, the frames are all over the memory.
+                # In their new order, the items are all over the memory.
                 frame = entries[min(i + PREFETCH_DISTANCE, self.item_count - 1)].frame
                 prefetch(frame)
                 prefetch(frame + CACHE_LINE_BYTES)
@@ -225,7 +225,7 @@ cdef int compare_entries(const void *first, const void *second) noexcept nogil:
 
 
 def merge(list runs not None, BlockWriter writer not None):
-    """Passes the items of all runs to the writer, in order. A run is an iterator of its blocks."""
+    """Passes the items of all sorted runs to the writer, in order. Each run yields its blocks."""
     cdef list blocks = [None] * len(runs)  # keeps the memory of each cursor alive
     cdef kv_buf memory = empty_buf()
     cdef Cursor *heap = <Cursor *> kv_buf_grow(&memory, (len(runs) + 1) * sizeof(Cursor))

@@ -1,7 +1,7 @@
 """Sorts items by key. They may not fit into memory, so this is an external merge sort.
 
-Items are sorted in *runs* of bounded size, which wait in a *spool*, a temporary file, until
-`finish` merges them. An item is encoded once, when it is added, and stays so in the result.
+Items are collected into sorted runs of bounded size, which wait in a spool until `finish` merges
+them. An item is encoded once, when it is added, and stays so in the result.
 """
 
 from collections.abc import Callable

@@ -1,6 +1,6 @@
 """A list of pages that moves to a temporary file when it grows, if any folder is writable.
 
-An import may have more records than fit into memory. A *page* is a short list of them, which is
+An import may have more records than fit into memory. A page is a short list of them, which is
 encoded and decoded in one call.
 
 The file has no name and mode 0600, so secrets stay private and kill -9 leaves nothing behind.

@@ -1,4 +1,4 @@
-"""Formats a revision's time, author and message, which together are its *stamp*.
+"""Formats the stamp of a revision.
 
 Authors and messages come from whoever wrote to the store. So each text is one harmless line, and no
 user's name can pass for an address, an expiry or a message. A missing stamp is "unknown".

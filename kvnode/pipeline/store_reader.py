@@ -1,6 +1,7 @@
 """Reads a store at one revision, in pages of bounded size.
 
-The store is a cluster, or an `Excerpt`: the keys of one prefix, loaded from a backup archive.
+The store is a cluster, or a partial restore (`Excerpt`): the keys of one prefix, loaded from a
+backup archive.
 """
 
 from bisect import bisect_left
@@ -31,7 +32,7 @@ def find_revision(client: Client | Excerpt, name: str, when: When) -> int:
     when = check_when(name, when)
     if isinstance(when, int):
         return when
-    assert isinstance(client, Client)  # an excerpt has found its revision already
+    assert isinstance(client, Client)  # an `Excerpt` has found its revision already
     return client.revision_at(when)
 
 

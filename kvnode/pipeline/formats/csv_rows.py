@@ -1,6 +1,6 @@
 """Parses CSV as spreadsheets export it: RFC 4180, with one of several delimiters.
 
-The *header* is the row that names the columns. Above it there may be empty rows, and *titles*,
+The header is the row that names the columns. Above it there may be empty rows, and *titles*,
 which fill only their first cell.
 """
 

@@ -1,4 +1,4 @@
-"""What all readers share: their rows and faults, the limit on expansion, and the ends of values."""
+"""What all readers share: their rows and errors, the limit on expansion, and the ends of values."""
 
 from dataclasses import dataclass, field
 from typing import Literal
@@ -18,7 +18,7 @@ _EXPANSION_BYTES = 8 << 20
 
 @dataclass(eq=False)
 class FormatError(Exception):
-    """A fault in a file. A reader raises it if it can't continue, and otherwise returns it.
+    """A mistake in a file. A reader raises it if it can't continue, and otherwise returns it.
 
     line: from 1, or 0 for the whole file.
     reason: it shows no value, because that may be secret.

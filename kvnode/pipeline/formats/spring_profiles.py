@@ -1,6 +1,6 @@
 """Chooses among the documents of a file, by their numbers or their profiles.
 
-Spring keeps *profiles* as the documents of one file. Each document names the profiles that it is
+Spring keeps profiles as the documents of one file. Each document names the profiles that it is
 for, as in `spring.config.activate.on-profile: docker`. One that names none is for all of them.
 """
 

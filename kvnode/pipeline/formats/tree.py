@@ -1,4 +1,4 @@
-"""The tree of a file of *settings*: YAML, JSON, TOML, INI, env or properties.
+"""The tree of a file of settings: YAML, JSON, TOML, INI, env or properties.
 
 Plain dicts and numbers would not do. A message must name the file and the line of a value, and the
 version 1.10 must be stored as it was written, and not as 1.1. So each node has a kind, and a scalar

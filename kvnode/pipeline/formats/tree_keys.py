@@ -1,8 +1,8 @@
 """Decides which nodes of a tree become keys, and hands them to the codec (recipes/key_codec).
 
-A *folder* is a map or a list whose entries get keys of their own. Any other node is one value.
-A node's *depth* counts from the root of its document. It is None outside of documents: for the
-directories above them, and in env and properties files.
+A map or a list becomes a folder if its entries get keys of their own. Any other tree node becomes
+one value. A node's depth counts from the root of its document. The depth is None outside of
+documents: for the directories above them, and in env and properties files.
 """
 
 from collections.abc import Iterator

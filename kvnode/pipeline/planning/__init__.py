@@ -1,1 +1,5 @@
-"""Finds the changes for a target, checks that they are safe, and writes them."""
+"""Finds the changes for a target prefix, checks that they are safe, and writes them.
+
+Read `plans` first, then `comparison`, which defines the compared keys, and then `writer`.
+`plan_file` and `reviewed_state` serve saved plans, and `rollback` and `reversal` undo changes.
+"""

@@ -1,4 +1,4 @@
-"""Compares a source with its target at one revision.
+"""Compares a source with its target prefix at one revision.
 
 The *compared keys* are the keys of the source, and the other keys that the import would delete.
 Besides the changes, a comparison produces guards: they let the store check that no compared key
@@ -318,13 +318,13 @@ class Comparison:
         count_changes(self.summary, changes)
 
     def _guard_runs(self, keys: list[bytes], foreign: set[bytes]) -> None:
-        """Guards each run of neighbouring compared keys.
+        """Adds a guard for each range of neighbouring compared keys.
 
-        Without prune, the store's other keys are *foreign*, and may change freely. If it has a, b,
-        c and d, and c is foreign, the runs are a to b, and d.
+        Without prune, the store's other keys are unmanaged (`foreign`), and may change freely. If
+        it has a, b, c and d, and c is unmanaged, one guard covers a to b, and another covers d.
 
-        When the request has no room for more, a guard includes the foreign keys between them. That
-        can cause a needless conflict, but never hides one.
+        Once the request can't hold more guards, one guard also covers the unmanaged keys in
+        between. That can cause a needless conflict, but never hides one.
         """
         runs = [keys]
         if foreign and self._guard_bytes < PIPELINE_GUARD_BYTES:

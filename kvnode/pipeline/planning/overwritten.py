@@ -1,7 +1,7 @@
 """Finds out whose changes a plan would overwrite or delete.
 
 An import overwrites drift. That may be a fix which someone has put by hand during an incident, so
-whoever publishes must see its author and its message.
+whoever publishes must see its author and its commit message.
 """
 
 from collections import Counter

@@ -1,8 +1,8 @@
 """Finds keys that a plan would add, but that someone has deleted.
 
-A *plan* is a set of changes that is reviewed first, and published later.
-Such a key is absent, just as the plan expects. Only the history shows that it has existed since,
-for example because the plan was published and reverted.
+A saved plan is reviewed first, and published later. If a key was created and deleted in between, it
+is absent, just as the plan expects. Only the history shows that it has existed since, for example
+because the plan was published and reverted.
 """
 
 from collections.abc import Iterable, Iterator

@@ -1,6 +1,6 @@
 """Writes and reads the file of a saved plan.
 
-`kvnode diff --save` stores a *plan*, so that exactly what was reviewed can be published later. It
+`kvnode diff --save` stores a plan, so that exactly what was reviewed can be published later. It
 lists each compared key with its last write, so that publishing can notice if someone has changed it
 since. Only a key that the plan adds or changes has a value.
 

@@ -1,7 +1,7 @@
 """Plans an import, a rollback or a revert, checks its safeguards, and applies it.
 
-A *plan* is the difference between a *source*, which is the wanted keys and values, and a *target*,
-which is a prefix of the store. To *prune* is to delete the target's keys that the source lacks.
+A plan is the difference between a source, which has the wanted keys and values, and the target
+prefix. The three kinds of plan differ in their source:
 
     an import     the source is files, another store, or a program's data
     a rollback    the source is the same prefix at an earlier revision, with prune

@@ -1,6 +1,6 @@
 """Finds the stored keys that an import of settings must delete, even without a prune.
 
-Such a key is *stale*. It is one of these:
+Such a *stale key* is one of these:
 
     a list's former item                                 admins/2, after `admins: [ann, bob]`
     the key that a layer's null names                    debug_password

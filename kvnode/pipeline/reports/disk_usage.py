@@ -294,7 +294,7 @@ class _FolderSizes:
     """Adds up sorted keys by folder, and keeps the largest folders.
 
     In sorted order, the keys of a folder are adjacent. When /a/c/1 follows /a/b/9, the folder /a/b/
-    is complete. It is then *closed*: its sums are added to /a/, which is still open.
+    is complete. It is then closed: its sums are added to /a/, which is still open.
     """
 
     def __init__(self, prefix: bytes, depth: int, limit: int | None) -> None:

@@ -181,7 +181,7 @@ def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[list[
 
 
 def _path_of_file(prefix: bytes, entry: Entry) -> Steps:
-    """Returns the names in a key's path, for `build_tree`. Errors: ValueError with the fault."""
+    """Returns the names in a key's path, for `build_tree`. Errors: ValueError with the reason."""
     name = entry.key.removeprefix(prefix)
     if not name or (prefix and name.startswith(b"/")):
         raise ValueError("the name after the prefix is empty")

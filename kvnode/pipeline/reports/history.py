@@ -1,8 +1,7 @@
 """Reads a store's history: who changed a prefix and when, and how two revisions differ.
 
 The history comes from a replay of past events, from a cluster or from a backup archive
-(`RecordedPast`). A cluster has it only back to its last compaction. A *stamp* is a revision's time,
-author and message.
+(`RecordedPast`). A cluster has it only back to its last compaction.
 """
 
 from __future__ import annotations

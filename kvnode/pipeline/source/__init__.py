@@ -1,10 +1,11 @@
 """Reads what is to be published, and turns it into checked and sorted records.
 
-`kinds` takes any source. `environments` has those that .kvnode.yml names, and `options_file` reads
-that file.
+A record here is a key with its value, and the place in the source that gave it. Read `kinds` first,
+which takes any source. `environments` defines the named sources of .kvnode.yml, and `options_file`
+reads that file.
 
-Files then pass these stages, which `stages` connects. Each is a function
-that returns a value, and its problems are a part of that value.
+Files pass the following stages, which `stages` connects. Each stage is a function, and returns the
+problems that it has found together with its result.
 
     finding/     paths and options -> the files to read
     decoding/    a file's bytes -> text

@@ -1,4 +1,4 @@
-"""What the reading of a source gives to the planning of an import."""
+"""The result of reading a source, from which an import is planned."""
 
 import os
 from collections.abc import Iterable

@@ -1,7 +1,7 @@
 """The kinds of source: files, another store, and the keys and values of a Python program.
 
 `read_source` reads any of them into sorted records, each a key with its value. It reads and checks
-the whole source first, so that a fault in the last file stops an import before its first write.
+the whole source first, so that a mistake in the last file stops an import before its first write.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Passes parsed files through the later stages. The package's docstring lists the stages.
 
-Rows become records at once, so a source may be larger than the memory. So do settings, unless later
-layers may still change them. The stages share only the `Allowance`, and the sorter of the records.
+Rows become records at once, so a source may be larger than the memory. Settings become records at
+once too, unless a later layer may still change them. The stages share only the `Allowance`, and the
+sorter of the records.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

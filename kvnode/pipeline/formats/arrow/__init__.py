@@ -1,5 +1,7 @@
 """Reads typed tables with pyarrow. Its import takes long, so import this package only for them.
 
+Start with `record_batches`.
+
 json_columns     the JSON of each of Arrow's types
 columns_to_rows  joins the JSON of the columns
 record_batches   the rows of a stream of record batches

@@ -3,8 +3,9 @@
 An *encoder* takes an array of one type, and returns a line of JSON for each value, all in one bytes
 object. For the common types, no Python code runs for each value.
 
-A value without JSON, such as NaN, gets a *fault* in its place: the reason between two NUL bytes,
-which no JSON has. The fault ends up in the text of whatever list or row holds that value.
+A value without JSON, such as NaN, gets an *error marker* in its place: the reason between two NUL
+bytes (`FAULT_MARK`), which no JSON has. The marker ends up in the text of whatever list or row
+holds that value.
 
 No Python object is converted to Arrow here, not even the argument of a compute function. pyarrow
 would import pandas for that, which takes as long as 200,000 rows.

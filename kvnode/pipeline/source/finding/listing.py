@@ -261,7 +261,7 @@ def _options_above(folder: str, root: Root | None) -> Iterator[str]:
 
 
 def _read_quietly(path: str) -> OptionsFile:
-    """The file is no part of the source. So its faults don't count, and no link is followed."""
+    """The file is no part of the source. So its errors don't count, and no link is followed."""
     with suppress(PipelineError, OSError):
         if stat.S_ISREG(os.lstat(path).st_mode):
             return read_options(path)

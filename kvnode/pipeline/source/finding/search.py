@@ -243,7 +243,7 @@ class FileFinder:
             yield from self._walk(path, rules, shape_of, relative, (*parents, real_path))
 
     def _list_folder(self, folder: str, real_path: str, is_top: bool) -> list[str]:
-        """Returns the sorted names in a folder, and reports the faults of the folder itself."""
+        """Returns the sorted names in a folder, and reports the errors of the folder itself."""
         self.links.record_volume(folder)
         try:
             names = sorted(os.listdir(folder))
@@ -317,7 +317,7 @@ def _explain_unread(path: str) -> str:
 
 
 def _explain_format(path: str) -> str:
-    """Returns a file's foreign format, or ""."""
+    """Explains a file's format if kvnode does not read it, or else returns ""."""
     start = _start_of(path)
     return other_formats.explain(start, path) if start else ""
 

@@ -1,7 +1,11 @@
 """Arranges the settings of a layer by their paths, so that their spelling doesn't matter.
 
-`db/pw: x` and `db: {pw: x}` have the same path, and so become the same *levels*. A level remembers
-whether an author wrote a map there. If none did, it is joined to the names below it again.
+The result is a tree with one *level* for each part of a path. `db/pw: x` and `db: {pw: x}`
+both become a level db, with a level pw below it.
+
+The two spellings still differ for a schema, and where a map is stored as one value. So a level
+remembers whether an author wrote a map there. If none did, `entries` joins the parts into the one
+name db/pw again.
 """
 
 from collections.abc import Iterator

@@ -1,7 +1,38 @@
 """Merges layers by the paths of their settings.
 
-A document that lands on earlier data is a JSON Merge Patch (RFC 7396): maps merge, null removes,
-and anything else replaces what is beneath it. In any other document, null is an ordinary value.
+The simple version is JSON Merge Patch (RFC 7396). Start with the first layer, and apply each later
+one to the result. Two maps merge, null removes a name, and any other value replaces the old one:
+
+    base.yml    db: {host: a, user: b}         sizes: [1, 2]
+    prod.yml    db: {port: 80, user: null}     sizes: [3]
+    result      db: {host: a, port: 80}        sizes: [3]
+
+What complicates it is that the result becomes keys, and one key has several spellings. Both
+`db: {host: a}` and `db/host: a` give the key db/host. So neither obvious way works:
+
+  - Merging the parsed trees would take "db" and "db/host" for unrelated names. A later
+    `db/host: null` would remove nothing.
+  - Making keys of each layer, and letting the later key win, would lose the structure. `db: null`
+    would not remove db/host. With numbered lists, `sizes: [3]` would leave the old sizes/1 behind.
+
+So `levels` first rebuilds each layer as a tree with one level for each part of a path, in which
+both spellings look the same. `_Patch.apply` then walks the result and the layer together. Keys are
+made only after the last layer. Four cases need more than the RFC:
+
+  1. Null is also a value that an author may want to store. So it removes only if its document lands
+     on earlier data. In the first file, or in prod/web.yml if base/ has no web.yml, it is a value.
+  2. A key can have both a value and keys below it, which a name in JSON can't. Normally `db: off`
+     and `db/host: a` replace each other. Both stay if they already stand side by side, or if the
+     names are paths or URLs, such as /api and /api/users.
+  3. A layer can name a list's item. `sizes/0: 3` replaces only that item, and is an error if it
+     leaves a gap, or if the list is stored as one value. But Spring's `sizes[0]: 3` begins a whole
+     new list, so the earlier sizes[1] is dropped.
+  4. The rows of tables, JSONL and dumps may not fit into memory, so they never enter the tree. The
+     merge only notes where a null or a list has cleared a path. The caller then asks `Merged.keeps`
+     about each row.
+
+`Merged` also tells the later steps what happened. The import deletes the stored keys that a null
+has removed (planning/stale_keys), and `checks` looks at which file has overridden which.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,7 @@
 """Refuses the characters in a name that its author can't see, such as a zero-width space.
 
 They come from pasted text, and from concatenated files. The key then looks right, but no program
-finds it. Most of them are *format characters*, Unicode's category Cf. Some scripts and emoji are
+finds it. Most of them are format characters, Unicode's category Cf. Some scripts and emoji are
 spelled with such characters, so those don't count where they are needed. The others are control
 characters (Cc), and spaces such as U+00A0 (Zs) at either end of a name.
 """

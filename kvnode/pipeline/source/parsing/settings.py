@@ -24,7 +24,7 @@ def parse_settings(source: Input, format: str) -> Parsed:
 
 
 def parse_alone(data: bytes, format: str, path: str, syntax_only: bool = False) -> Parsed:
-    """Parses a file that is no part of a source. All its faults are in `invalid`."""
+    """Parses a file that is no part of a source. All its errors are in `invalid`."""
     try:
         source = Input(Text(data).peek(), path, 0, Allowance(len(data)), syntax_only)
         parsed = parse_settings(source, format)

@@ -1,4 +1,4 @@
-"""Finds the keys that two files, or two places in one file, both claim."""
+"""Finds the keys that two files, or two places in one file, both set."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
