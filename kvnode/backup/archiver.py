@@ -2,25 +2,21 @@
 
 A restore needs a snapshot, and every change after it. The archiver stores both in a backup archive,
 notices when files are lost, and reports how many seconds of writes can't be restored yet. That is
-its *lag*. Several archivers may share an archive, without any lock. The terms:
+its *lag*. Several archivers may share an archive, without any lock.
 
-  - A *timeline* is a run of one cluster's revisions without a gap.
-  - A *lineage* holds the timelines of one cluster's data. A restored cluster begins a new one.
-  - A *change capture* is one watch whose events are written to a timeline's files.
-  - A *probe* is a linearizable read of the cluster's revision, made every second. It counts as
-    stored once the archive has that revision, and so every write before the probe.
-  - A *sync point* is a revision and its events' checksum. It tells a cluster from its clone.
+The lag is measured with revision polls. A poll counts as stored once the archive has its revision,
+and so every write that was acknowledged before the poll.
 
 It runs three loops. None waits for another's slow work, and each tries again after a failure:
 
-    _keep_following    runs one capture after another, each from where the archive ends
+    _keep_following    runs one change capture after another, each from where the archive ends
     _keep_snapshots    checks the lineages and the files of the newest state, and takes snapshots
     _keep_tidy         merges and prunes
 
 Invariants:
-  1. A snapshot joins a timeline only after a later probe has been stored there. So it is of the
+  1. A snapshot joins a timeline only after a later poll has been stored there. So it is of the
      same cluster, and the changes reach it.
-  2. The lag is the age of the newest stored probe to which a snapshot and changes lead.
+  2. The lag is the age of the newest stored poll to which a snapshot and changes lead.
   3. Only the event loop changes the archiver's fields. Threads do the calls that block.
   4. With an idle cluster, it makes at most six requests a minute to the storage, on average.
 """
@@ -149,7 +145,7 @@ class Archiver:
         self._unknown_leases: set[int] = set()
         self._capture: ChangeCapture | None = None
         self._timeline = ""
-        # The newest probe that `_timeline` has reached.
+        # The newest revision poll that `_timeline` has reached.
         self._stored_probe = RevisionProbe(
             cluster=0, store="", revision=0, monotonic=0.0, own_ms=0, node_ms=0
         )
@@ -159,7 +155,7 @@ class Archiver:
         self._snapshot_failures = 0  # in a row
         self._summary = _LineageSummary()
         self._summarized_names: set[str] = set()  # the manifests and records that `_summary` saw
-        self._compared_revision = 0  # the files before it have been handed to the capture
+        self._compared_revision = 0  # the files before it have been passed to the capture
         self._tails_missed = 0  # of the capture, at the last check
         self._safe_at = time.monotonic()  # all writes before this moment can be restored
 
@@ -225,7 +221,7 @@ class Archiver:
                 await asyncio.sleep(backoff.pause(failures - 1, random_fraction()))
 
     async def _follow(self, client: WatchClient, attempt: int, failures: int) -> None:
-        """Runs one capture. Errors: the client's, the storage's."""
+        """Runs one change capture. Errors: the client's, the storage's."""
 
         def compare(sync_points: Sequence[SyncPoint], has_stamps: bool) -> HistoryMatch:
             with self._connect(attempt) as reader:
@@ -450,7 +446,7 @@ class Archiver:
 
         Suppose that the snapshot has revision 100, while the stored changes end at 98. Stored at
         once, it would look as if its changes were lost. And the download uses its own connection,
-        which may have reached another cluster. So it waits for a later probe, and then compares
+        which may have reached another cluster. So it waits for a later poll, and then compares
         revision 100 with what the watch has seen (invariant 1).
         """
         before = self._stored_probe
@@ -480,7 +476,7 @@ class Archiver:
             return await in_thread(partial(self._archive.add, file, snapshot))
 
     def _sync_point(self, snapshot: Backup, timeline: str, fingerprints: Fingerprints) -> SyncPoint:
-        """Returns the record by which a restore checks that the changes continue this snapshot.
+        """Returns the sync point by which a restore checks that the changes continue this snapshot.
 
         It names the last stored file's revision and checksum. Both are in that file's name, so the
         check needs no private key.
@@ -507,7 +503,7 @@ class Archiver:
 
     async def _keep_tidy(self) -> None:
         await self._wait_until(lambda: self._timeline)
-        # A merge leaves out the present hour. So the changes up to a round's probe are merged only
+        # A merge leaves out the present hour. So the changes up to a round's poll are merged only
         # in the next round, and this revision lags by one round.
         merged_revision = 0
         while True:

@@ -1,22 +1,19 @@
-"""Stores the events of one watch in change files, until the watch breaks.
+"""A change capture: stores the events of one watch in change files, until the watch breaks.
 
-The files extend a *timeline*, which is a run of one cluster's revisions without a gap. Its last
-file is the *tail*. A *fingerprint* is a checksum of one revision's events, and a `SyncPoint` is an
-archived revision with its fingerprint. If the cluster has other events at that revision, it is not
-the cluster that wrote the timeline. That is a *contradiction*, and it ends the capture.
+The files extend a timeline from its tail. If the cluster has other events at an archived revision,
+it is not the cluster that wrote the timeline. Such a divergence ends the capture.
 
 Three tasks share a buffer of events: `_read` fills it, `_store` writes it to a file every tick, and
 `_probe` checks that the watch keeps up.
 
-The watch starts *at* the archive's last revision, not after it, so that backup/timeline_choice can
+The watch starts at the archive's last revision, not after it, so that backup/timeline_choice can
 compare that revision. This also avoids a start at the compacted revision, whose deletions older
 versions of etcd leave out.
 
-A watch can't tell an idle cluster from a member that is cut off. So every tick makes a *probe*, a
-linearizable read of the revision and the auth epoch. The probe is *reached* once the watch has
-responded after it, and has delivered that revision. If nothing has changed, a *heartbeat file*
-records the probe's time: "at 12:05, revision 80 was still the newest". Without it, a restore to
-12:04 could not tell an idle cluster from a stopped archiver.
+A watch can't tell an idle cluster from a member that is cut off. So every tick makes a revision
+poll. The poll is *reached* once the watch has responded after it, and has delivered its revision.
+If nothing has changed, a heartbeat file records the poll's time: "at 12:05, revision 80 was still
+the newest". Without it, a restore to 12:04 could not tell an idle cluster from a stopped archiver.
 
 Another archiver may write to the timeline too, and its cluster may be a copy of this one. So each
 write begins with a listing, and with a comparison of the files that have appeared.
@@ -28,7 +25,7 @@ Invariants:
      a revision whose events have not arrived.
   3. Reading stops while FILE_BYTES wait for the storage. Only a larger revision exceeds that.
   4. What has been received is stored, also after the watch has failed.
-  5. A change of users that a reached probe shows is recorded before the next file is stored.
+  5. A change of users that a reached poll shows is recorded before the next file is stored.
 """
 
 import asyncio
@@ -107,7 +104,7 @@ class RevisionProbe(NamedTuple):
 
 
 class WatchClient(AsyncClient):
-    """A client that can also probe, and open a watch stream whose messages are not decoded."""
+    """A client that can also poll the revision, and watch without decoding the messages."""
 
     async def probe(self) -> RevisionProbe:
         started = time.monotonic(), now_ms()
@@ -134,9 +131,9 @@ class ChangeCapture:
     """Continues a timeline after its last file.
 
     choice: from `chooser.choose`.
-    start: a probe of the cluster to follow, from just before that choice.
+    start: a revision poll of the cluster to follow, from just before that choice.
     unknown_leases: collects the leases whose TTL the cluster has not told yet.
-    on_stored: is called with the timeline and each probe whose revision is in the archive.
+    on_stored: is called with the timeline and each poll whose revision is in the archive.
     """
 
     def __init__(
@@ -178,7 +175,7 @@ class ChangeCapture:
         self._missed_revision = start.revision if was_down and not start.node_ms else 0
         self._heard_at = time.monotonic()  # when the watch last made progress
         self._changed_at = start.monotonic  # when events were last stored
-        self._empty_file_at = start.monotonic  # a later probe gets a heartbeat file
+        self._empty_file_at = start.monotonic  # a later poll gets a heartbeat file
         self._ended = False
         self._due = asyncio.Event()  # wakes `_store` early
         self._room = asyncio.Event()  # wakes `_read` after the buffer was full
@@ -193,7 +190,7 @@ class ChangeCapture:
         self._foreign_backup = name
 
     def store_probe_after(self, moment: float) -> None:
-        """Makes the next probe write a file, even if the cluster is idle, and list again after it.
+        """Makes the next poll write a file, even if the cluster is idle, and list again after it.
 
         Two archivers of different clusters can both list, see nothing new, and write. Only a
         listing after the write shows the other's file. A snapshot waits for that listing, so that
@@ -204,7 +201,7 @@ class ChangeCapture:
     async def run(self) -> None:
         """Follows the cluster. It ends only with an error, or when it is cancelled.
 
-        Errors: CompactedError or NoEvidenceError at a gap, StoreReplacedError at a contradiction;
+        Errors: CompactedError or NoEvidenceError at a gap, StoreReplacedError at a divergence;
         the client's errors.
         """
         fragment = await self._client.wants_fragments()
@@ -237,7 +234,7 @@ class ChangeCapture:
                 self._due.set()
                 await asyncio.gather(*tasks, return_exceptions=True)
                 # An error from here would replace the one that has ended the watch. That may be a
-                # contradiction, which the caller must see to begin a new lineage.
+                # divergence, which the caller must see to begin a new lineage.
                 with suppress(TimeoutError, UnavailableError, NoEvidenceError):
                     await asyncio.wait_for(storing, flush_seconds)
 
@@ -292,7 +289,7 @@ class ChangeCapture:
         self.continues = True
 
     async def _probe(self, stream: Stream) -> None:
-        """Probes every tick. It raises if the store is another one now, or the watch is stuck."""
+        """Polls every tick. It raises if the store is another one now, or the watch is stuck."""
         while True:
             # Take this before the read. Events that arrive during it may be newer than its answer,
             # and the revision would seem to have fallen.
@@ -389,7 +386,7 @@ class ChangeCapture:
                     await self._due.wait()
             self._due.clear()
             due_at = loop.time() + TICK_SECONDS
-            # Read both before writing, because they may change meanwhile. A probe that is reached
+            # Read both before writing, because they may change meanwhile. A poll that is reached
             # during the write may need events that are not in this file.
             is_last = self._ended
             reached = self._reached
@@ -410,7 +407,7 @@ class ChangeCapture:
         await self.user_changes.observe(probe.auth_epoch, probe.revision, probe.time_ms)
 
     async def _store_empty_file(self, probe: RevisionProbe) -> None:
-        """Records that the tail's last revision was still the newest at the probe's time.
+        """Records that the tail's last revision was still the newest at the poll's time.
 
         Such files follow a change after about 1, 2, 4 and 8 seconds, so that the time just after it
         can soon be restored. Then they become rare, because a bucket charges for each request.
@@ -468,7 +465,7 @@ class ChangeCapture:
         return ttls
 
     async def _append(self, file: ChangeFile, data: bytes, leases: dict[int, int]) -> None:
-        """Stores the next file, retrying until that works. It replaces a preceding heartbeat."""
+        """Stores the next file, in place of a preceding heartbeat file. It retries until done."""
         before = self.tail
 
         async def write() -> None:

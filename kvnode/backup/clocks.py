@@ -1,8 +1,9 @@
 """Reads the two clocks that must agree before anything expires.
 
 With only one, a clock that jumps a year ahead would make every backup look old, and pruning would
-remove them. So a backup is dated by the later of two clocks, and its age is measured up to the
-earlier one. One wrong clock can then only keep a backup for too long.
+remove them. So every choice between the two readings makes the backup look younger. A new backup
+gets the later reading as its date, in case one clock is behind. The earlier reading counts as the
+present, in case one clock is ahead. One wrong clock can then only keep a backup for too long.
 """
 
 import time

@@ -3,11 +3,9 @@
 If a cluster's disks are copied at revision 100, both copies have the same IDs, and each makes its
 own revision 101. An archive that mixed them would restore a state that never existed.
 
-A *fingerprint* tells them apart. It is a checksum of one revision's events, and of the time that
-kvnode stores with each revision, in its *stamp*. So the copies' fingerprints differ even if they
-make the same change. etcd has no stamps, so there one equal revision is not enough.
-
-A `SyncPoint` is the archive's side of a comparison: a revision and its fingerprint.
+Fingerprints tell the copies apart. A fingerprint covers the time in a revision's stamp as well as
+its events, so it differs even if both copies make the same change. etcd has no stamps, so there one
+equal revision is not enough.
 """
 
 from collections.abc import Sequence
@@ -87,8 +85,8 @@ def compare_history(
         # One watch reads revisions that are close together. For 5, 7 and 90,000, two short watches
         # are cheaper than one that replays everything in between.
         near = [revision for revision in wanted if revision < wanted[0] + RECENT_REVISIONS]
-        # Start one revision early. A watch *at* the compacted revision succeeds, but may lack its
-        # deletions, which would look like a contradiction. A watch before it fails, and so
+        # Start one revision early. A watch at the compacted revision succeeds, but may lack its
+        # deletions, which would look like a divergence. A watch before it fails, and so
         # `read_fingerprints` knows to skip that revision.
         in_cluster |= read_fingerprints(client, near[0] - 1, near[-1])
         del wanted[: len(near)]
@@ -107,7 +105,7 @@ def compare_history(
 def read_fingerprints(client: Client, first: int, last: int) -> dict[int, Fingerprints]:
     """Reads these revisions from a cluster's history, unless they are gone. Errors: the client's.
 
-    It goes on *after* a compacted revision, whose deletions older versions of etcd leave out.
+    It goes on after a compacted revision, whose deletions older versions of etcd leave out.
     """
     by_revision: dict[int, Fingerprints] = {}
     if first > last:

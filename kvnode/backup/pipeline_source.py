@@ -1,15 +1,15 @@
 """Makes a backup archive a source for the pipeline: history, diff, export, rollback and revert.
 
 The keys at a revision are those of a snapshot plus the changes after it. They are loaded into a
-temporary SQLite database, which has no name, and keeps the memory bounded. Such an *excerpt* has
-the keys of one prefix for some revisions, and answers the same calls as a client. So the commands
-work on an archive as they do on a cluster.
+temporary SQLite database, which has no name, and keeps the memory bounded. Such a partial restore
+(`Excerpt`) has the keys of one prefix for some revisions, and answers the same calls as a client.
+So the commands work on an archive as they do on a cluster.
 
-A *recovery window* is a span of revisions that can be restored. Between two recovery windows is a
-*gap*.
+Only the revisions in a recovery window can be read. Those between two recovery windows are a gap.
 
 Invariants:
-  1. An excerpt has the keys that a restore would have. It never spans a gap, or two timelines.
+  1. A partial restore has the keys that a full one would have. It never spans a gap, or two
+     timelines.
   2. Whatever `replay()` skips, `gaps()` reports.
 """
 
@@ -54,7 +54,7 @@ class _Row(NamedTuple):
     lease: int
     metadata: bytes
     since: int
-    """The first revision of the excerpt at which a read sees this row."""
+    """The first revision of the partial restore at which a read sees this row."""
 
 
 class ArchiveSource(RecordedPast):

@@ -1,9 +1,9 @@
 """Tells a cluster from its clone by the names of the backups that it remembers.
 
 Fingerprints can't tell them apart after a compaction, or if only the users differ. So a backup is
-*registered* before it is stored: the cluster remembers its name (_core/state/backup_names), and a
-record in the archive says so. A cluster that lacks a registered name of a lineage has not taken
-that backup, so it is a copy of the cluster that has, or that one is a copy of it.
+registered before it is stored: the cluster remembers its name (_core/state/backup_names), and an
+archive record says so. A cluster that lacks one of a lineage's registered names has not taken that
+backup. Another copy of the cluster took it, although this does not show which copy is the original.
 
 Invariant: a name is in the cluster before its record is in the archive. List the archive first, and
 then ask the cluster. An interrupted backup then leaves only a name that nobody asks for.

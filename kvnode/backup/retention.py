@@ -1,21 +1,20 @@
 """Decides what has expired in a backup archive, and removes it.
 
-A restore of the oldest time to keep needs the last snapshot before that time, the *base*. The
-snapshots before the base expire, and with them the changes that lead to it:
+A restore of the oldest time to keep needs the last snapshot before that time, the *base backup*.
+The earlier snapshots expire, and with them the changes that lead to the base backup:
 
     snapshots    A ------- B ------- C ---|--- D ------- now
                  expired   expired   base |<-- --keep -->|
 
-That applies to each *timeline*, which is a run of one cluster's revisions without a gap. A timeline
-that has ended before that time expires as a whole, but only if something replaces it. That is a
-newer timeline of the same cluster's data (its *lineage*). Another cluster's backups count only if
-the operator has *retired* the lineage. So a cluster that comes back empty can't push
-the real data out of the archive.
+That applies to each timeline. A timeline that ended before that time expires as a whole, but only
+if a newer timeline of the same lineage replaces it. Another lineage's backups can replace it only
+if the operator has retired its own lineage. So a cluster that comes back empty can't push the real
+data out of the archive.
 
-`expire` first writes a marker, which hides a snapshot or timeline from restores, and removes the
-files a day later. Each call decides anew. So whoever typed `--keep 7m` for `7d`, or had a wrong
-clock, has a day to correct it. `prune` removes at once. A *snapshot backup* is one that was taken
-without --follow, and those are kept by number.
+`expire` first writes an expiry marker, which hides a snapshot or timeline from restores, and
+removes the files a day later. Each call decides anew. So whoever typed `--keep 7m` for `7d`, or had
+a wrong clock, has a day to correct it. `prune` removes at once. Snapshot backups are kept by
+number, and not by age.
 
 Invariants:
   1. Every time within `keep` that could be restored still can, even if one clock is wrong.
@@ -80,14 +79,14 @@ def find_expired(lineages: Lineages, keep_ms: int, now: ClockReadings) -> list[E
 
 
 def _before_base(timeline: Timeline, cutoff_ms: int, now: ClockReadings) -> list[Backup]:
-    """Returns the snapshots before the base."""
+    """Returns the snapshots before the base backup."""
     usable = [snapshot for period in timeline.recovery_windows for snapshot in period.snapshots]
     base = None
     for snapshot in usable:
         if snapshot.latest_ms <= cutoff_ms:
             base = snapshot
         elif snapshot.latest_ms <= now.later_ms:
-            break  # It is too young to be the base, and so is every snapshot after it.
+            break  # It is too young to be the base backup, and so is every later snapshot.
         # Otherwise a wrong clock has dated it in the future, so its age is unknown.
     if base is None:
         return []

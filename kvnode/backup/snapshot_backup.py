@@ -3,10 +3,9 @@
 The snapshot is first downloaded into a local file (`scratch`). This way a slow object store does
 not pin pages of the member's database, and the snapshot is verified before it is stored.
 
-One archive may hold the backups of several clusters, or of copies of one. So two records are stored
-with a backup. Its `Origin` names its *lineage*, which groups the backups of one cluster's data. Its
-`SyncPoint` has the checksum (*fingerprint*) of its last revision, by which that cluster is
-recognized.
+One archive may hold the backups of several clusters, or of copies of one. So two archive records
+are stored with a backup. Its `Origin` names its lineage. Its `SyncPoint` has the fingerprint of its
+last revision, by which its cluster is recognized.
 """
 
 import time

@@ -1,22 +1,22 @@
 """Decides which timeline and lineage a cluster continues.
 
-A *timeline* is a run of one cluster's revisions without a gap, and its last file is the *tail*. A
-*lineage* holds the timelines and backups of one cluster's data. A wrong choice would append one
-cluster's changes to another's, or let pruning take one cluster's backups for the other's old ones.
+A wrong choice would append one cluster's changes to another's, or let pruning take one cluster's
+backups for the other's old ones.
 
 The store ID is no proof, because a cloned VM has it too. So a lineage is left out if the cluster
-does not remember one of its backups (backup/registration). Each other one with that ID is tried:
+does not remember one of its backups (backup/registration). The remaining lineages with that ID are
+tried in turn:
 
     the cluster has its last revision, with the same events     the timeline goes on
     that can't be compared, as after a compaction               a gap: a new timeline
-    the events differ, or the revision has fallen               a contradiction: a new lineage
+    the events differ, or the revision has fallen               a divergence: a new lineage
 
 The lineage that reaches furthest is tried first, because a copy also has its original's past. If L1
 ends at revision 100, and L2 is that of a copy which went on to 150, the copy may match both.
 
 Invariant: the archive is listed before the cluster is asked. Otherwise another archiver's progress
 would look like a fallen revision: the cluster answers 100, that archiver stores 101, and the
-    listing is ahead of the cluster.
+listing is ahead of the cluster.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -72,7 +72,7 @@ def choose_lineage(
     cluster gets a new one, so that a restore asks the operator instead of guessing.
 
     own_lineage: the lineage that the cluster had before a gap, if the caller knows it.
-    ended: lineages that the cluster has contradicted.
+    ended: lineages from which the cluster has diverged.
     Errors: those of `compare` and of the storage.
     """
     if identity.from_upgrade and not lineages.stored and not lineages.records.origins:
@@ -176,7 +176,7 @@ class TimelineChooser:
         compare: Compare,
         find_foreign: FindForeign,
     ) -> Choice:
-        """Continues the first timeline that the cluster does not contradict, or begins one."""
+        """Continues the first timeline from which the cluster has not diverged, or begins one."""
         store = store_id_of(identity)
         own_lineage = self._position.origin.lineage if self._position else ""
         same_id = _possible_lineages(lineages, identity, find_foreign, own_lineage)

@@ -1,8 +1,9 @@
 """Records in a backup archive that the users of a timeline's newest snapshot are outdated.
 
-Changes of users and roles are no events, so only snapshots hold them. A snapshot can take long, or
-fail for days while the changes of keys are still stored. A restore of those keys would then bring
-back a deleted user. An `OutdatedUsers` record makes it refuse instead, and needs no snapshot.
+Changes of users and roles produce no events, so only snapshots hold them. A snapshot can take long,
+or fail for days while the changes of keys are still stored. A restore of those keys would then
+bring back a deleted user. An archive record, `OutdatedUsers`, makes it refuse instead, and needs no
+snapshot.
 """
 
 from functools import partial

@@ -1,8 +1,7 @@
 """Writes, verifies, reads and removes the backups in one Storage.
 
-A backup is a snapshot of the store, and a Storage is a folder or a bucket. The *archiver* also
-stores each later revision in *change files*, for point-in-time recovery. A run of revisions
-without a break is a *timeline*.
+A backup is a snapshot of the store, and a Storage is a folder or a bucket. The changes between
+snapshots are left to `changes`.
 
     2026-12-21T020000Z-9f3a/00000-<SHA-256>.zst    a part: PART_BYTES of the snapshot, packed
                             00001-<SHA-256>.zst    by backup/files/compressed_files

@@ -1,9 +1,8 @@
 """Reads a range of revisions from small and merged files.
 
-A *small file* has about a second of changes, and a *merged file* packs up to an hour of small
-files. Two archivers cut their files at different revisions, so files may overlap. From the files
-1-4, 3-6 and 7-9, a read of 2 to 8 yields 2-4, 5-6 and 7-8. It also checks that the first two files
-agree about 3 and 4.
+Two archivers cut their files at different revisions, so files may overlap. From the files 1-4, 3-6
+and 7-9, a read of 2 to 8 yields 2-4, 5-6 and 7-8. It also checks that the first two files agree
+about 3 and 4.
 
 Invariants:
   1. A reader gets each revision once and in order, or an error. None is skipped.
@@ -107,8 +106,7 @@ class ChangeReader:
         """Checks that the changes are those of a snapshot's cluster. It needs no private key.
 
         Otherwise a restore could apply the changes of one copy of a cluster to the keys of another.
-        A snapshot's *sync point* records a revision of its cluster, with the checksum
-        (*fingerprint*) of that revision's events. The change files must have the same.
+        The change files must have the same fingerprint as the snapshot's sync point.
 
         An old snapshot may have no sync point. But if it is of another cluster, that cluster's
         files overlap the others at its revision.

@@ -1,7 +1,7 @@
 """Names, writes and lists the change files of a backup archive.
 
-A TIMELINE is a run of one cluster's revisions without a gap. The archiver adds a *small file* about
-every second, and later packs each hour's into a *merged file*.
+The archiver adds a small file to its timeline about every second, and later packs each hour's small
+files into a merged file.
 
     changes/TIMELINE/small/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.zst
     changes/TIMELINE/merged/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.merged    see merged_files
@@ -11,10 +11,10 @@ A file holds the revisions FIRST to LAST, which were written from START to END, 
 since 1970. FINGERPRINT is a checksum of LAST's events. Revisions have 19 digits, and LAST comes
 first. So a listing can begin at the file that holds a given revision.
 
-A *heartbeat file* has no revisions: FIRST is LAST + 1. It says that LAST was still the newest at
+A heartbeat file has no revisions: FIRST is LAST + 1. It says that LAST was still the newest at
 END. So a restore can tell an idle cluster from a stopped archiver.
 
-A *revision marker* has no contents. A backup that is ahead of the timeline leaves one, with its own
+A revision marker has no contents. A backup that is ahead of the timeline leaves one, with its own
 revision. Archivers list this folder before each write, and so notice if their cluster is not the
 backup's.
 
@@ -211,7 +211,7 @@ def list_runs(storage: Storage, timeline: str, since: int) -> list[FileRun]:
 
 
 def last_file(storage: Storage, timeline: str, reached: int = 0) -> ChangeFile | None:
-    """Returns the timeline's *tail*, the file with its newest revision, if it has any file.
+    """Returns the timeline's tail, if it has any file.
 
     reached: a revision that the timeline probably has. It shortens the listing.
     """

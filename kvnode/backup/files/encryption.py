@@ -1,7 +1,7 @@
 """Encrypts and decrypts with age (https://age-encryption.org).
 
-A *recipient* is a public key, and an *identity* is a private key. Whoever stores backups needs
-only recipients. Any one of their identities decrypts.
+In age's terms, a recipient is a public key, and an identity is a private key. Whoever stores
+backups needs only recipients. Any one of their identities decrypts.
 
 Invariant: no message shows a private key, even one that was passed in the wrong place.
 """

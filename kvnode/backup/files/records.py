@@ -1,9 +1,9 @@
-"""Writes and lists the records of a backup archive's lineages.
+"""Writes and lists the archive records, which describe lineages, timelines and backups.
 
-A *lineage* holds the backups and the runs of changes (*timelines*) of one cluster's data. Records
-keep the data of two clusters apart, even if one is a copy of the other and has its ID.
+These records keep the data of two clusters apart, even if one is a copy of the other and has its
+ID.
 
-A *record* is a file without contents, beside the manifests. So one listing shows them all.
+They are empty files beside the manifests, so one listing shows them all.
 
     LINEAGE.has.NAME.STORE               the timeline or snapshot backup NAME is from this store ID
     LINEAGE.retired.REVISION.NUMBER      it was retired at this revision and this backup's number
@@ -13,8 +13,10 @@ A *record* is a file without contents, beside the manifests. So one listing show
     TIMELINE.outage.START.END            etcd changed between these times, and no archiver saw when
 
 Invariant: a record is written before the files that it describes, and listed after them. So a
-reader that sees a backup also sees its records, and does not take it for an old one that has none.
-A reader that knows no records ignores them, so they change no format.
+reader that sees a backup also sees its records, and does not take it for an old backup that has
+none.
+
+Releases that know no records ignore them, so records need no new format.
 """
 
 import re
@@ -64,8 +66,8 @@ class Retirement(NamedTuple):
 class SyncPoint(NamedTuple):
     """The cluster of the backup or timeline `name` had a revision with this fingerprint.
 
-    A *fingerprint* is a checksum of one revision's events. It binds the backup to one history: a
-    cluster or a change file with other events at that revision belongs to another.
+    The fingerprint ties the backup to one history: a cluster or a change file with other events at
+    that revision belongs to another.
 
     For a backup, the revision is its own, or one just after it. Only those sync points are stored
     as records. A timeline's come from its change files.

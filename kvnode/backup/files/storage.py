@@ -2,8 +2,8 @@
 
 Both kinds of Storage have the same methods. Like an object store, they read and write whole files
 whose names may contain slashes. They raise DiskError or OSError, and `read`, `copy` and `modified`
-raise FileNotFoundError for a missing file. A bucket's lifecycle rule may move a file to *cold
-storage*, such as S3 Glacier. It is still listed, but `read` and `copy` raise ColdStorageError.
+raise FileNotFoundError for a missing file. A bucket's lifecycle rule may move a file to cold
+storage, such as S3 Glacier. It is still listed, but `read` and `copy` raise ColdStorageError.
 
 Invariants:
   1. A file only appears under its name once it is complete and durable.

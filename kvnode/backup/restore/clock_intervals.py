@@ -1,17 +1,19 @@
-"""Finds which times a run of change files covers, although clocks jump.
+"""Finds which times a sequence of change files covers, although clocks jump.
 
 A restore to a time must find the one revision that was the newest then. The files are ordered by
 revision, and each has the times of its first and last change.
 
-A *clock interval* is a part of a run in which the times ascend. A correct clock gives only one.
+This module divides the files into clock intervals, within which the times ascend. A correct clock
+gives only one.
 
 A clock that is set back begins a new clock interval. Here it was ten minutes ahead, so the times
 from 12:01 to 12:10 occurred twice, and a restore refuses them:
 
     11:58 11:59 12:10 | 12:01 12:02 12:15
 
-A *leap* is a step of more than a day. It must not spoil all the days that it passes over. So if a
-run has a leap back, the matching leap forward begins a clock interval too, and covers no time:
+A clock jump of more than a day (`CLOCK_LEAP_MS`) must not spoil all the days that it passes over.
+Here the clock jumped 40 days ahead, and was then corrected. If the files show such a jump back, the
+matching jump forward begins a clock interval too, and the days in between belong to none:
 
     Jan 4, Jan 5 | Feb 14 | Jan 5, Jan 6
 
@@ -52,7 +54,7 @@ def intervals_of(files: list[ChangeFile]) -> list[ClockInterval]:
     step_back_ms = max(steps_back_ms, default=0)
 
     def is_leap_forward(step_ms: int) -> bool:
-        """Whether a step matches a leap back. Otherwise the cluster was only idle for that long."""
+        """Whether a step matches a jump back. Otherwise the cluster was only idle for that long."""
         return step_back_ms > CLOCK_LEAP_MS and step_ms > step_back_ms / 2
 
     intervals = [ClockInterval(chain[0].start_ms, chain[0].end_ms, chain[:1])]
@@ -74,7 +76,8 @@ def repeated_times(intervals: list[ClockInterval]) -> list[tuple[int, int]]:
     """Returns the first and the last time of each span that occurred twice.
 
     After a small step back, that is the whole step: from where the clock went to where it had been.
-    After a leap, the days in between never occurred, so only the clock intervals' overlap counts.
+    After a jump of over a day, the days in between never occurred, so only the clock intervals'
+    overlap counts.
     """
     spans = set()
     for earlier, later in combinations(intervals, 2):

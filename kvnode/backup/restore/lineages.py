@@ -1,15 +1,13 @@
 """Groups a backup archive's timelines and snapshot backups into lineages.
 
-A *timeline* is a run of one cluster's revisions without a gap, with its snapshots. A *snapshot
-backup* is a snapshot that was taken without --follow. A *lineage* holds all of these for the life
-of one cluster's data. Its name is L, a running number, and the store ID with which it began:
+A lineage's name is L, a running number, and the store ID with which it began:
 
     L1-66e5    timeline 0001, revisions 2 to 500
                timeline 0002, revisions 800 to 900    the archiver had missed a compaction
     L2-14ae    timeline 0003                          a cluster that was restored from L1
 
 The files can't show whether L2 has replaced L1, or was only a test. So a restore asks, and pruning
-keeps the last state of both, until the operator *retires* one, which marks it as no longer in use.
+keeps the last state of both, until the operator retires one.
 
 Whoever adds a timeline or a backup records its lineage, as an `Origin` (files/records).
 
@@ -200,7 +198,7 @@ class Lineages:
         )
 
     def _infer(self, part: Timeline | Backup, store: str) -> Lineage:
-        """Chooses the lineage of an old part that was written without a record.
+        """Chooses the lineage of an old part that was written without an archive record.
 
         Its cluster can't be asked any more. So it joins the newest lineage with its ID, unless the
         revision has fallen. Backups at the revisions 500, 900 and then 3 give two lineages: before

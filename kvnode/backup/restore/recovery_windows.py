@@ -1,16 +1,14 @@
 """Finds what a backup archive can restore.
 
-A *timeline* is a run of one cluster's revisions that the archiver has seen without a break. A
-*recovery window* is a part of it that can be restored: it begins with a snapshot, and lasts as long
-as the change files follow one another. So a timeline has one recovery window, unless files are
-missing:
+A recovery window begins with a snapshot, and lasts as long as the change files follow one another.
+So a timeline has one recovery window, unless files are missing:
 
     snapshots       3         9                   20
     files         1-4  5-8  9-12  (missing)  17-19  20-24
     windows         3 ------- 12                  20 - 24
 
-A restore may also name a time. A *clock interval* is a part of a recovery window in which the times
-ascend. There is only one, unless the clock was set back (clock_intervals).
+A restore may also name a time. For that, `clock_intervals` divides a recovery window into parts in
+which the times ascend. There is only one, unless the clock was set back.
 
 Invariants:
   1. Every revision of a recovery window restores. So does every time of its clock intervals, unless

@@ -4,10 +4,8 @@ To restore revision 150 from snapshots at 10, 100 and 200, it takes the one at 1
 101 to 150. If that snapshot turns out to be corrupt, the one at 10 gives the same keys. But changes
 hold no users or roles, so those would be as old as that snapshot.
 
-A *recovery window* is a snapshot and the changes that follow it without a gap. A *lineage* holds
-all recovery windows and backups of one cluster's data. Two clusters can both have a revision 150,
-so the lineage is chosen first. A *retired* lineage is one that the operator has marked as no longer
-in use.
+Two clusters can both have a revision 150. So the lineage is chosen first, and then a recovery
+window in it.
 
 Invariants:
   1. A restore gets exactly the time or revision that was asked for, or is refused.
@@ -190,7 +188,7 @@ def _may_follow(
 
 
 def _without_lineage(lineages: Lineages) -> list[Backup]:
-    """Returns the unreadable backups that no record places. The archiver's snapshots have none."""
+    """Returns the unreadable backups that have no `Origin`. The archiver's snapshots have none."""
     recorded = {origin.name for origin in lineages.records.origins}
     return [
         backup
@@ -284,7 +282,7 @@ def _at_time(lineages: list[Lineage], time_ms: int, outages: list[Outage]) -> Re
         )
     window, *others = covering(only_lineage(candidates, f"cover {when}"))
     # Two archivers may have stored the same revisions in two timelines, and then either will do.
-    # But if revisions 1-50 and 80-90 both claim this time, a clock was wrong, and we can't tell
+    # But if revisions 1-50 and 80-90 both cover this time, a clock was wrong, and we can't tell
     # which.
     if any(later.first > window.last for later in others):
         raise NotArchivedError(f"{when} is in several recovery windows; give a revision")
