@@ -7,8 +7,8 @@ of the wrong wire type are skipped. A missing field gets its type's zero value. 
 becomes None if its type is optional, and an empty message otherwise. Packed fields are not
 supported, because no response has any.
 
-A *stamp* is a revision's time, author and message. In a list of keys or events, the server sends it
-only with the first key of each revision. The decoder gives the same object to the others.
+In a list of keys or events, the server sends a stamp only with the first key of each revision. The
+decoder gives the same object to the others.
 """
 
 from cpython.long cimport PyLong_AsUnsignedLongLongMask

@@ -1,1 +1,1 @@
-"""Lists the keys like folders, for `kvnode ls` and the console."""
+"""Lists the keys like folders, for `kvnode ls` and the console. Read `folders` first."""

@@ -1,7 +1,7 @@
 """Lists one level of a folder.
 
-A *folder* is a prefix that ends with a slash. With the keys /a/x, /a/b/1 and /a/b/2, the folder /a/
-has two *entries*: the subfolder /a/b/ with two keys, and the key /a/x.
+With the keys /a/x, /a/b/1 and /a/b/2, the folder /a/ has two *folder entries*: the subfolder /a/b/
+with two keys, and the key /a/x.
 
 Invariant: an entry costs at most about one read, however many keys it holds. No value is read.
 """

@@ -2,8 +2,7 @@
 
 A child inherits the client's sockets but not its thread, so the client must notice a fork. Python's
 own fork hooks miss a fork in C code, as in uWSGI. A process ID may be reused, and asking for it
-takes several times as long as a read from the client's local copy of keys, a mirror. So a handler
-in libc counts the forks.
+takes several times as long as a read from a mirror. So a handler in libc counts the forks.
 """
 
 ctypedef void (*fork_handler)() noexcept nogil

@@ -16,8 +16,9 @@ An event is (waiter, status, payload), where `waiter` is the object that was pas
 Invariants:
   1. Each call gets exactly one final status. A cancelled call gets no further events.
   2. The server stops sending on a paused stream after STREAM_WINDOW bytes. Other calls continue.
-  3. With `probe_bytes`, a *probe* follows each so many bytes of output: a frame that the server
-     must acknowledge. So a server that is slowly receiving a long request is not taken for dead.
+  3. With `probe_bytes`, a liveness ping (see grpc_channel) is sent after every so many bytes of
+     output, and the server must acknowledge it. So a server that is slowly receiving a long request
+     is not taken for dead.
 """
 
 cimport cython
@@ -361,8 +362,8 @@ cdef class GrpcCalls:
     cdef list events
     cdef object error  # raised in a callback, and kept until nghttp2 has returned
     cdef kv_buf scratch
-    cdef size_t probe_bytes  # invariant 3; 0 means no probes
-    cdef size_t unprobed_bytes  # bytes of output since the last probe
+    cdef size_t probe_bytes  # invariant 3; 0 means no liveness pings
+    cdef size_t unprobed_bytes  # bytes of output since the last liveness ping
     cdef readonly bint draining
     """The connection accepts no more calls."""
     cdef readonly bint got_settings

@@ -3,12 +3,13 @@
 It moves bytes between an asyncio transport and `client/links/grpc_calls`.
 A channel never reconnects. Once it is lost, its owner has to open a new one.
 
-A *probe* checks that the server is alive. It is an empty SETTINGS frame, because gRPC servers
-disconnect a client that sends a PING every second.
+A *liveness ping* ("probe" in the code's names) checks that the server is alive. It is an empty
+SETTINGS frame of HTTP/2, and not a PING frame, because gRPC servers disconnect a client that sends
+a PING every second.
 
 Invariants:
   1. Every call gets a final status, even if the connection is lost or silent.
-  2. While calls are open, the server gets a probe at each heartbeat, and more inside a long
+  2. While calls are open, the server gets a liveness ping at each heartbeat, and more inside a long
      request. The channel closes only if no byte arrives for several heartbeats.
   3. The unread bytes of a stream are bounded, because `GrpcStream` makes the server wait.
 """
@@ -135,7 +136,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
     def fresh(self) -> bool:
         """Whether a call can start without `probe_if_quiet`."""
         if len(self._calls):
-            return self.usable and self._silent_heartbeats < 2  # no probe is overdue
+            return self.usable and self._silent_heartbeats < 2  # no liveness ping is overdue
         return self.usable and self._loop.time() < self.last_received + FRESH_SECONDS
 
     def retire(self) -> None:
@@ -163,7 +164,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
         return GrpcStream(start, self.flush_soon, one_request, on_failure)
 
     async def probe_if_quiet(self) -> None:
-        """Probes an idle server, so that a dead connection does not leave a write in doubt."""
+        """Pings an idle server, so that a dead connection does not leave a write in doubt."""
         quiet = self._loop.time() - self.last_received
         if self.fresh() or not self.usable or quiet < HEARTBEAT_SECONDS:
             return

@@ -3,18 +3,19 @@
 A request is queued, sent, and answered. It returns to the queue if it may be resent. This module
 has no connection and no clock. Its caller decides when to send and to retry.
 
-    session    The cluster remembers the outcome of each write by its session and sequence number.
-               So a write that is resent with the same number is executed only once.
-    window     the deduplication window: how many of those outcomes the cluster remembers
-    credit     how many bytes of requests the gateway allows to be unanswered
-    in doubt   An attempt may have been executed, for example if its connection broke. If the write
-               then fails, its caller gets UncertainError.
-    long       The work grows with the store, as in a defragmentation, so no fixed timeout fits.
-               Such a request does not time out while a member has it.
+The cluster remembers the outcome of each write by its session and sequence number, so a write that
+is resent with the same number is executed only once. The deduplication window limits those numbers,
+and the credit limits the bytes of unanswered requests. An attempt is in doubt if it may have been
+executed, for example because its connection broke. If the write then fails, its caller gets
+UncertainError.
+
+The work of a long request, such as a defragmentation, grows with the store, so no fixed timeout
+fits. Such a request does not time out while a member has it.
 
 Invariants:
   1. A write gets its sequence number when it is first sent and keeps it for the session's lifetime.
-     So sequence numbers are sent in order and without gaps, and stay below lowest open + window.
+     So sequence numbers are sent in order and without gaps, and stay below the lowest open one plus
+     the deduplication window.
   2. An id is sent at most once on a connection. Unanswered bytes never exceed its credit.
   3. A request that is neither a session's write nor safe to repeat is sent at most once.
   4. A write that is refused with OUTCOME_UNKNOWN was not executed, unless an earlier attempt is in

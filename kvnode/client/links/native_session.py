@@ -1,10 +1,10 @@
 """The sequence numbers that make a session's writes execute exactly once.
 
 A client that has lost a response can't know whether its write was executed. So it numbers its
-writes within a *session*. The cluster stores each outcome, and answers a resent number from that.
+writes within a session. The cluster stores each outcome, and answers a resent number from that.
 
-A number is *open* until the client has its response, or gives up. The client reports the lowest
-open one, and the cluster forgets the outcomes below it. The *deduplication window* bounds what it
+A number is open until the client has its response, or gives up. The client reports the lowest
+open one, and the cluster forgets the outcomes below it. The deduplication window bounds what it
 has to keep: with a window of 100 and number 7 still open, number 107 has to wait.
 
 See "Sessions" in docs/reference/protocol.md.

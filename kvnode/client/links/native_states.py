@@ -1,7 +1,6 @@
 """The state of a native link's connection, as two small state machines.
 
-A *link* carries a client's requests over ZeroMQ, to one member at a time. The *gateway* is that
-member's process for clients. A connection begins with HELLO, which it answers with HELLO_OK.
+A connection begins with HELLO, which the member's gateway answers with HELLO_OK.
 
 `Phase` says whether the connection accepts requests. `Departure` says whether the link wants to
 leave the member. They are independent: a link may have to log in again while it is leaving.

@@ -1,9 +1,8 @@
-"""One call of `put`, `delete` or `txn`. With a TTL or a message, it sends several requests.
+"""One call of `put`, `delete` or `txn`. A TTL or a commit message takes several requests.
 
-A *message* explains a write in the history, as in Git. Only a *Publish*, kvnode's request for an
-atomic set of changes, can carry one. It names single keys and returns no old values. So a write
-with a message first reads what it needs, and starts again if the Publish finds that those keys have
-changed.
+Only a Publish, kvnode's request for an atomic set of changes, can carry a commit message. A Publish
+names single keys and returns no old values. So a write with a message first reads what it needs,
+and starts again if the Publish finds that those keys have changed.
 
 A `Guard` is a lock that must be held during the write. A `RangeGuard` is a condition of a Publish:
 a range still has a given number of keys, and none has changed after the revision `compared_at`.

@@ -1,1 +1,4 @@
-"""Reads that take more than one response: watches, pages, past events and snapshots."""
+"""Reads that take more than one response: watches, pages, past events and snapshots.
+
+Read `watch` first, on which mirrors and locks are built.
+"""

@@ -1,7 +1,7 @@
 """Asks which store is behind a link. It works on etcd too, which has only a cluster ID.
 
-A cluster ID comes from flags, so two stores can have the same one. kvnode also has a random *store
-ID*, which it reports with the revision for a time (REVISION_AT). `from_upgrade` says that the store
+A cluster ID comes from flags, so two stores can have the same one. kvnode also has a random store
+ID, which it reports with the revision for a time (REVISION_AT). `from_upgrade` says that the store
 had been serving without one, so older references to it have only its cluster ID.
 """
 

@@ -3,7 +3,7 @@
 A watch is an iterator of events that an application, a mirror or a lock reads. All watches of a
 client share one stream to a member. `WatchStream` opens that stream, and reopens it when it ends.
 
-A *progress notification* says that all events up to a revision were sent. An idle watch resumes
+A progress notification says that all events up to a revision were sent. An idle watch resumes
 from there, because the revision of its last event may have been compacted.
 
 Invariants:

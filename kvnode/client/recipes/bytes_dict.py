@@ -1,7 +1,6 @@
 """The copy of a mirror: a mapping of bytes to bytes, in which a str stands for its UTF-8.
 
-A *mirror* keeps the keys of a prefix in memory. Keys are bytes, so in a plain dict, `get("/a")`
-would silently miss b"/a".
+Keys are bytes, so in a plain dict, `get("/a")` would silently miss b"/a".
 """
 
 from __future__ import annotations

@@ -22,9 +22,10 @@ holds for any prefix. The parts that it doesn't reach are names.
 LEVELS ends with a dot only for a name at the top that started with a slash, which its key lacks:
 below the prefix /p/, the name /api is the key /p/api. Readers of 0.9 take it for a plain name.
 
-RUNS is for a value in JSON, which has only a string for the no in `[no]`. Among its strings that
-would have a type without quotes, it counts in turn those that had quotes, and those that had none.
-A number with an exponent counts too, as one without quotes if it came from YAML.
+RUNS is for a value in JSON, which has only a string for the no in `[no]`. Take the value's strings
+that would have a type without quotes, in their order. RUNS counts how many in a row had quotes,
+then how many had none, and so on in turn. A number with an exponent counts too, as one without
+quotes if it came from YAML.
 
 For example, `a.io/scrape: no` in the second item of the list jobs is the key jobs/1/a.io/scrape,
 with the metadata t1b/.i

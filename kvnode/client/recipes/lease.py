@@ -1,9 +1,9 @@
 """Leases that renew themselves from a task on the client's loop, and report when they are lost.
 
-A lease is *alive* while its holder can be sure that it exists: for the TTL of the last successful
+A lease is alive while its holder can be sure that it exists: for the TTL of the last successful
 renewal, counted from when that renewal was sent. After that it may have expired. Renewals continue,
 and the lease can become alive again, because a cluster that was down restarts every TTL. A lease
-is *lost* once a member has reported that it doesn't exist.
+is lost once a member has reported that it doesn't exist.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The file from which a mirror or `kvnode exec` starts while the store is down.
 
-A *mirror* keeps the keys of a prefix in memory, and follows their changes. The file has its last
-saved contents, so that a program can start with stale settings instead of none.
+The file has the mirror's last saved contents, so that a program can start with stale settings
+instead of none.
 
     line 1    "kvnode cache 1", where 1 is the format
     line 2    the CRC-32 of everything after this line, in hexadecimal

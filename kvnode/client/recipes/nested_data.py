@@ -2,8 +2,8 @@
 
 This reverses `kvnode import`. `key_codec` reads each key, and this module builds the tree.
 
-A *fault* is the reason why a key can't be represented in a tree, such as db/port if db has a value
-too.
+Some keys don't fit into a tree. For example, db/port conflicts with db if that has a value too. One
+NestingError reports such keys.
 """
 
 import json
@@ -112,7 +112,7 @@ def build_tree(
     read: Callable[[Entry], tuple[Steps, Any]],
     converter: Converter = PYTHON_TYPES,
 ) -> dict[str, Any]:
-    """Returns nested folders. A ValueError of `read` is a fault. Errors: NestingError."""
+    """Returns nested folders. Errors: NestingError, also for a ValueError of `read`."""
     root = _Folder()
     faults = []
     for entry in entries:
@@ -137,7 +137,7 @@ class _Folder(dict[str, Any]):
 
 
 def _insert(folder: _Folder, prefix: bytes, steps: Steps, value: Any, converter: Converter) -> None:
-    """Errors: ValueError with the fault."""
+    """Errors: ValueError with the reason."""
     names, roles = steps
     last = len(names) - 1
     has_special_roles = roles.strip(key_types.NAME)
