@@ -1,8 +1,7 @@
 """Runs one workload on one target.
 
-A *workload* describes requests and their rates, and a *target* is a cluster. A load must not fill
-that cluster. So it *claims* a part of the free space below the quota (loadgen/quota), renews the
-claim as it writes, and stops when it gets no more.
+A load must not fill its target. So it reserves a part of the free space below the quota
+(loadgen/quota), renews this quota reservation as it writes, and stops when it gets no more.
 
 The send loop has a thread of its own. The caller's thread records its samples and shows them, and a
 third thread talks to the store about the quota and the login. So the loop waits for neither.
@@ -237,7 +236,7 @@ class LoadDriver:
     def _renew_reservation(self) -> None:
         loop = self._loop
         answered = loop.answered_bytes
-        # The store's size will show the answered writes. The claim must still cover those in
+        # The store's size will show the answered writes. The reservation must still cover those in
         # flight, and those that the loop is already allowed to send.
         held = max(loop.written_bytes_max, loop.written_bytes) - answered
         room = self._quota.renew(delete_bytes(self._sets), held, self._needed_bytes - answered)

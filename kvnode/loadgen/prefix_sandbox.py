@@ -290,9 +290,9 @@ class PrefixSandbox:
         """Writes each key of a set. Returns the last measurement, which says why it ended.
 
         Runs share the quota by announcing what they will write (loadgen/quota). A user who may not
-        read those claims must not take all the free space at once. Its run loads the keys in many
-        small measurements, each going on where the last one stopped. A measurement is repeated if
-        only some writes fail, as they do when a member crashes.
+        read those reservations must not take all the free space at once. Its run loads the keys in
+        many small measurements, each going on where the last one stopped. A measurement is repeated
+        if only some writes fail, as they do when a member crashes.
         """
         preload = _preload(workload, name)
         shape = workload.keys[name]

@@ -2,14 +2,16 @@
 
 Only the bytes in use count. Both servers reuse free pages before their files grow.
 
-A run tells the others what it may still write by a *claim*: a lease without keys, whose ID holds
-the amount. A lease needs no permission for a common prefix, makes no revision, and expires after
-kill -9. The ID has RESERVATION_TAG, 16 random bits, and 16 bits for 1024 times the amount's log2.
+A run tells the others what it may still write by a quota reservation. That is a lease without keys,
+whose ID holds the amount. A lease needs no permission for a common prefix, makes no revision, and
+expires after kill -9. The ID has RESERVATION_TAG, 16 random bits, and 16 bits for 1024 times the
+amount's log2.
 
 Invariants:
-  1. A run's claim covers its writes that the sizes may not show yet, and the deletes of its keys.
-  2. A run claims more before it reads the other claims, and reads the sizes after those. So of two
-     runs that claim at once, at least one sees the other.
+  1. A run's reservation covers its writes that the sizes may not show yet, and the deletes of its
+     keys.
+  2. A run first raises its own reservation, then reads the others, and then reads the sizes. So of
+     two runs that reserve at once, at least one sees the other.
 """
 
 import random
@@ -35,9 +37,9 @@ UNLIMITED_BYTES = 1 << 60
 STATUS_SECONDS = 1.0
 RESERVATION_TAG = 0x6B766265
 RESERVATION_SECONDS = 60
-"""A load replaces its claim every few seconds."""
+"""A load replaces its reservation every few seconds."""
 RESTING_RESERVATION_SECONDS = 3600
-"""Between loads, a claim is small and is not replaced."""
+"""Between loads, a reservation is small and is not replaced."""
 RESERVATION_ATTEMPTS = 20
 UNSEEN_RUNS = 50
 """A user who may not list leases leaves room for this many other runs."""
@@ -62,7 +64,7 @@ class MemberSize(NamedTuple):
 
 
 class QuotaShare:
-    """One run's share of a target's free space. `client` grants and lists the claims.
+    """One run's share of a target's free space. `client` grants and lists the reservations.
 
     `kept` is the space that the run needs to delete its keys. All amounts are bytes.
     Errors: UnavailableError if no member reports its size in time, and those of `Client`.
@@ -75,14 +77,14 @@ class QuotaShare:
         self._reservations: list[int] = []
 
     def close(self) -> None:
-        """Withdraws the claim, and disconnects. Call it once sizes include all writes."""
-        with suppress(KvnodeError):  # the claim then expires
+        """Withdraws the reservation, and disconnects. Call it once sizes include all writes."""
+        with suppress(KvnodeError):  # the reservation then expires
             self._reserve(amount=0)
         for client in self._clients.values():
             client.close()
 
     def begin(self, kept: int, least: int = 0) -> int:
-        """Returns how much a load may write. It waits up to 20 s if others claim its share.
+        """Returns how much a load may write. It waits up to 20 s if others reserve its share.
 
         least: the minimum that the load needs.
         """
@@ -115,11 +117,11 @@ class QuotaShare:
             self._reserve(kept, RESTING_RESERVATION_SECONDS)
 
     def _reserve_share(self, kept: int, held: int, least: int) -> tuple[int, bool]:
-        """Claims a share. Returns its size, and False if waiting may bring a much larger one."""
+        """Reserves a share. Returns its size, and False if waiting may bring a much larger one."""
         others = self._other_reservations()
         room = self.fullest().room - kept
         fair = max(room // (len(others) + 2), 0)  # one part stays free for a new run
-        # Waiting can't bring more than the whole room, so such a demand is ignored.
+        # Waiting can't bring more than all the free space, so such a demand is ignored.
         least = least if least <= room else 0
         unreserved = room - sum(others)
         available = max(unreserved // 2, held)
@@ -130,7 +132,7 @@ class QuotaShare:
             if error.code != Code.NO_SPACE:
                 raise
             return 0, True
-        # Another run may have claimed the same space meanwhile, so look again (invariant 2).
+        # Another run may have reserved the same space meanwhile, so look again (invariant 2).
         if wanted > held:
             reserved = sum(self._other_reservations())
             free = self.fullest().room - kept - reserved
@@ -140,7 +142,7 @@ class QuotaShare:
         return wanted, wanted >= max(least, fair // 4)
 
     def _reserve(self, amount: int, seconds: int = RESERVATION_SECONDS) -> None:
-        """Replaces this run's claim. After an error, the next call withdraws what is left."""
+        """Replaces this run's reservation. After an error, the next call withdraws what is left."""
         if amount:
             lease = RESERVATION_TAG << 32 | random.getrandbits(16) << 16 | ceil(log2(amount) * 1024)
             self._reservations.append(lease)
@@ -151,7 +153,7 @@ class QuotaShare:
                     raise
                 self._reservations.pop()
                 return self._reserve(amount, seconds)
-        staying = 1 if amount else 0  # the new claim is the last in the list
+        staying = 1 if amount else 0  # the new reservation is the last in the list
         while len(self._reservations) > staying:
             try:
                 self._client.revoke(self._reservations[0])
@@ -161,7 +163,7 @@ class QuotaShare:
             del self._reservations[0]
 
     def sees_others(self) -> bool:
-        """Returns whether the user may read the claims. If not, `least` must be small."""
+        """Returns whether the user may read the reservations. If not, `least` must be small."""
         return self._maybe_read_reservations() is not None
 
     def _other_reservations(self) -> list[int]:
@@ -169,7 +171,7 @@ class QuotaShare:
         return [0] * UNSEEN_RUNS if reservations is None else reservations
 
     def _maybe_read_reservations(self) -> list[int] | None:
-        """Returns the amounts that other runs claim, or None if the user may not list them."""
+        """Returns the amounts that other runs reserve, or None if the user may not list them."""
         try:
             leases = self._client.leases().leases
         except RequestError as error:

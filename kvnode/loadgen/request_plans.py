@@ -1,7 +1,6 @@
 """Draws the requests of a workload in advance: when each is due, what it does, and on which key.
 
-A *plan* is an array of the next requests. The *mix* is all operations without a rate of their own:
-they share the workload's rate by their weights.
+A *request plan* is an array of the next requests.
 
 The same seed gives the same plan, so all targets get the same requests.
 """
@@ -16,7 +15,7 @@ from kvnode.loadgen.sending.send_loop import RequestSource
 from kvnode.loadgen.workload import Workload, WorkloadOperation
 
 PLAN_REQUESTS = 2048
-"""The loop pauses to draw the next plan, so a plan is short."""
+"""The loop pauses to draw the next request plan, so a plan is short."""
 ZIPF_EXPONENT = 0.99  # as in YCSB
 ZIPF_RANKS = 10**10
 ZIPF_SUM = 26.46902820178302
@@ -27,7 +26,7 @@ Draw = Callable[[int], np.ndarray]
 
 
 def sources(workload: Workload, skipped: int = 0) -> list[RequestSource]:
-    """Returns a source for the mix, and one for each operation with a rate of its own.
+    """Returns a request source for the mix, and one for each operation with a rate of its own.
 
     The mix comes first, so that its first client uses the first endpoint.
     """
@@ -50,7 +49,7 @@ def plans(
 ) -> Iterator[np.ndarray]:
     """Yields int64 arrays of shape (4, n) for ever, without the first `skipped` requests.
 
-    The rows are the due time in nanoseconds, the operation's number, the key's index, and a random
+    The rows are the due time in nanoseconds, the operation's number, the key's number, and a random
     number for sizes and limits. `rate` is per second, or 0 if there is no schedule.
     """
     rng = np.random.default_rng([workload.seed, *operations])

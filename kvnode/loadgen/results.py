@@ -1,9 +1,7 @@
 """The results of a run, as they are saved in JSON. Times are in seconds, unless named `ms`.
 
-A *run* of `kvnode bench` has a *case* for each workload. A case is measured in one or more *rounds*
-on each *target*, which is a cluster. A *sweep* searches for the highest load that meets the
-*objectives*, such as p99<10ms. Each of its steps is a case, and only those have a `load`.
-With several numbers of clients, a workload has a case for each of these *concurrency levels*.
+A `Run` has its benchmark cases, and each `Case` has a `Measurement` for each round on each target.
+Only the cases that are the steps of a sweep have a `load`.
 """
 
 import json

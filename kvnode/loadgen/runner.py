@@ -1,7 +1,7 @@
 """Lets targets alternate: for some rounds of one workload, or in a search for the highest load.
 
-A *target* is a cluster, and its *sandbox* runs loads there under a prefix of its own. The search is
-called a *sweep*. A load passes if it meets the *objectives*, such as p99<10ms.
+That search is a sweep, and a load passes if it meets the objectives. Each target has a
+`PrefixSandbox`, which runs the loads under a prefix of its own.
 
 A machine's speed drifts. So the targets alternate, in the opposite order in every other round.
 """
@@ -74,7 +74,7 @@ def recording(sandboxes: Sequence[PrefixSandbox], run: Run) -> Iterator[None]:
 
 
 def run_rounds(sandboxes: Sequence[PrefixSandbox], case: Case, rounds: int) -> None:
-    """Adds `rounds` measurements of each target to a case. Errors: those of `PrefixSandbox.run`."""
+    """Adds `rounds` measurements of each target to a `Case`. Errors: as for `PrefixSandbox.run`."""
     workload = case.workload
     for sandbox in sandboxes:
         if not sandbox.observer.stopped:

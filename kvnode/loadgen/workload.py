@@ -1,9 +1,8 @@
 """Reads and checks workload files. docs/reference/load-generator.md describes their fields.
 
-A *workload* describes a load test: sets of keys, operations on them, and watchers. The *mix* is all
-operations without a rate of their own: they share the workload's rate by their weights. To
-*preload* keys is to write them before the measurement. `nodes` is a scale, such as the size of a
-Kubernetes cluster: with 500 nodes, "0.1 per node" is 50.
+A workload has sets of keys, operations on them, and watchers. To preload keys is to write them
+before the measurement. `nodes` is a scale, such as the size of a Kubernetes cluster: with 500
+nodes, "0.1 per node" is 50.
 
 After reading, durations are in seconds, sizes in bytes, and rates per second.
 """

@@ -5,7 +5,7 @@ table. Its standard error comes from a bootstrap: the rounds are drawn again wit
 the logarithm of the ratio is computed from each such resample. The interval is Student's, because
 the bootstrap's own percentiles are far too narrow for a few rounds.
 
-Rounds that alternated are *paired*: both targets met the same state of the machine, so they are
+Rounds that alternated are paired: both targets met the same state of the machine, so they are
 drawn together. Other rounds share their state with their neighbours instead, and are not
 independent. They are drawn in a few batches of consecutive rounds, so that more rounds average out
 the quick noise, but not a slow drift.

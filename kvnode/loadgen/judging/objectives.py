@@ -1,6 +1,6 @@
 """Service level objectives, such as p99<10ms, list:max<2s, errors<0.1% and rate>5000.
 
-A *relative* objective, such as p99<=+10% or rate>=95%, bounds the ratio to a baseline's figure.
+A relative objective, such as p99<=+10% or rate>=95%, bounds the ratio to a baseline's figure.
 """
 
 import operator

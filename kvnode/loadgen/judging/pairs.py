@@ -1,10 +1,11 @@
 """Says which measurements may be compared. Only these *pairs* get a ratio or a relative verdict.
 
-Within one run, the first target is the *baseline* of the others. Among saved runs, the first run
-is: a target's baseline is its namesake there. Two runs of one target each are compared whatever
-the names, because a default name is only an address.
+Within one run, the first target is the *baseline* of the others. When saved runs are compared, a
+target's baseline is the target of the same name in the first run. Two runs of one target each are
+compared whatever the names, because a default name is only an address.
 
-A target and its baseline are a pair in each case that has both, if their workloads are equal.
+A target and its baseline are a pair in each benchmark case that has both, if their workloads are
+equal.
 """
 
 from collections import Counter

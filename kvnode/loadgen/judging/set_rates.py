@@ -2,7 +2,7 @@
 
 The measured throughput of a short round can't tell. It is too high if a request of the warm-up ends
 in the round, and too low if the first response takes longer than the warm-up. Both happen to a
-store that has a high latency, but no backlog.
+store that has a high latency, but keeps up with the rate.
 """
 
 from collections.abc import Sequence

@@ -1,10 +1,4 @@
-"""Renders a run as one HTML page. plotly.js is inside the page, so it needs no network.
-
-A *run* of `kvnode bench` has a *case* for each workload. A case is measured in one or more *rounds*
-on each *target*, which is a cluster. A *sweep* searches for the highest load that meets the
-*objectives*, such as p99<10ms. Each of its steps is a case, and only those have a `load`.
-With several numbers of clients, a workload has a case for each of these *concurrency levels*.
-"""
+"""Renders a run as one HTML page. plotly.js is inside the page, so it needs no network."""
 
 import itertools
 from collections.abc import Mapping, Sequence

@@ -1,10 +1,4 @@
-"""The tables and sentences that describe a run, for the terminal, the report and Markdown.
-
-A *run* of `kvnode bench` has a *case* for each workload. A case is measured in one or more *rounds*
-on each *target*, which is a cluster. A *sweep* searches for the highest load that meets the
-*objectives*, such as p99<10ms. Each of its steps is a case, and only those have a `load`.
-With several numbers of clients, a workload has a case for each of these *concurrency levels*.
-"""
+"""The tables and sentences that describe a run, for the terminal, the report and Markdown."""
 
 import itertools
 from collections import Counter
@@ -85,7 +79,7 @@ def _latency_columns(run: Run) -> dict[str, float]:
 
 
 def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
-    """Yields the case, the name and the label of each operation that gets a row."""
+    """Yields the benchmark case, the name and the label of each operation that gets a row."""
     judged = {objective.operation for objective in _objectives(run)} - {ALL}
     for case in run.cases:
         first_rounds = [measurements[0] for measurements in case.measurements.values()]

@@ -1,17 +1,17 @@
 """Checks that one history explains all responses and events.
 
 etcd promises that operations have one order, which their revisions give, and which agrees with real
-time. So each response makes a *claim* about a revision. Responses arrive in any order. The history
+time. So each response makes a claim about a revision. Responses arrive in any order. The history
 sorts their claims, executes the writes on a model, and compares all other claims with it.
 
 For example, a put of a key returns revision 7, and a read at revision 8 shows its value from
 revision 5. The model executes the put first, whichever response came first, and finds the read
-stale. Keys are named by their index, and values by `planned_ns`, the planned time of their write.
+stale. Keys are named by their number, and values by `planned_ns`, the planned time of their write.
 
 Invariants:
   1. A write's revision is above all that were seen before it was sent. Its caller checks that.
-  2. A claim is checked only when its revision is *settled*: by 1, no open write can get that
-     revision or a lower one.
+  2. A claim is checked only when its revision is *settled*: by invariant 1, no open write can get
+     that revision or a lower one.
   3. The model has only its newest state. So claims wait until they take `window_bytes`, and one
      from a watch or a member that lags can still be checked. If a slow request holds up
      WINDOWS_MAX times as much, only writes are added, because the model needs them all.
@@ -177,7 +177,7 @@ cdef class History:
         return self.checked
 
     cdef Invocation open(self) noexcept:
-        """Starts a request. Its ticket has the highest revision that was seen before it."""
+        """Starts a request. Its `Invocation` has the highest revision that was seen before it."""
         self.open_requests[self.next_invocation.group] += 1
         return Invocation(self.revision, self.next_invocation.group)
 

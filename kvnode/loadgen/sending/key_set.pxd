@@ -81,9 +81,9 @@ cdef class KeySet:
     cdef readonly list leases
     cdef readonly dict renewed  # by lease: when its last verified renewal was planned
     cdef readonly int64_t created  # keys that the load has created
-    cdef int64_t count  # keys with a lower index are tracked
-    cdef int64_t next_new  # the first index that was never used
-    cdef int64_t newest  # the highest index that was written
+    cdef int64_t count  # keys with a lower number are tracked
+    cdef int64_t next_new  # the first key number that was never used
+    cdef int64_t newest  # the highest key number that was written
     cdef int64_t revision  # of the latest acknowledged change
     cdef int64_t changes  # acknowledged puts and deletes
     cdef int64_t uncertain  # puts and deletes that failed, and may have been executed
@@ -91,7 +91,7 @@ cdef class KeySet:
     cdef bint verify
     cdef History history  # these two are None without `verify`
     cdef Model model
-    cdef LastChange[::1] last_changes  # by index
+    cdef LastChange[::1] last_changes  # by key number
     cdef bytearray text  # the key that `key` returned last
     cdef bytes noise  # random bytes, from which all values are cut
     cdef size_t value_min

@@ -1,7 +1,8 @@
 """Makes the keys and values of a load, and remembers which writes were acknowledged.
 
-The load generator numbers its keys from 0: their *index*. A key's *id* is a reversible hash of that
-(`scatter`). So consecutive indexes are far apart in the store, and a key tells its index:
+The load generator numbers its keys from 0, and the code calls this *key number* `index`. A key's
+*id* is a reversible hash of its number (`scatter`). So consecutive numbers are far apart in the
+store, and a key tells its number:
 
     PREFIX ns-123/web-0123456789abcdef xxx     the id modulo 1000, the id, and padding
 
@@ -225,7 +226,7 @@ cdef class KeySet:
             self.model.add_unknown(index, is_delete, count=1)
 
     cdef int64_t take_new_indexes(self, int64_t count) noexcept:
-        """Reserves indexes that were never used, and returns the first."""
+        """Reserves key numbers that were never used, and returns the first."""
         self.next_new += count
         return self.next_new - count
 

@@ -3,7 +3,7 @@
 from libc.stdint cimport int32_t, int64_t
 
 cdef enum:
-    NO_INDEX = -1  # in place of a key's index
+    NO_INDEX = -1  # in place of a key number
     DELETE_PLANNED_NS = 0  # in place of the planned time of a put
     # Both are 0, because that is what a response has for a field that it leaves out.
     ABSENT = 0  # in place of the revision of a key that does not exist
@@ -56,9 +56,9 @@ cdef inline Observation observation_of_revision(int64_t index, int64_t revision)
 
 cdef class Model:
     cdef KeyState *states
-    cdef int64_t size  # keys with a lower index are tracked
+    cdef int64_t size  # keys with a lower number are tracked
     cdef int64_t live  # keys that exist
-    cdef int64_t live_untracked  # those of `live` whose index is `size` or higher
+    cdef int64_t live_untracked  # those of `live` whose number is `size` or higher
     cdef int64_t unknown_puts, unknown_deletes  # of all keys, tracked or not
     cdef int64_t counts_since  # the last four fields hold from this revision on
     cdef int64_t last_write  # the revision of the last acknowledged write

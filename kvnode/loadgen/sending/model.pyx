@@ -1,14 +1,15 @@
 """What a correct store holds in one set of keys. Apply the writes in the order of their revisions.
 
-The load generator compares responses with this model. A key is named by its index, and a value by
+The load generator compares responses with this model. A key is named by its number, and a value by
 `planned_ns`, the planned time of its write. An Observation is what a response says about one key.
 
 A key that does not exist is ABSENT, and the model checks that like any other state. A property of
 an existing key is UNDETERMINED while nothing has revealed it, such as the planned time after a read
 of keys only. The first response that has the property determines it.
 
-A write that failed is *unknown*: it may be executed at any later time, or never. Each one excuses
-one unexpected change of its key. The model then adopts that change, so it must not vanish again.
+The outcome of a failed write is unknown: it may be executed at any later time, or never. Each one
+excuses one unexpected change of its key. The model then adopts that change, so it must not vanish
+again.
 
 A check gets the revision `at` that a response describes, and returns what is wrong, or None. The
 model has no past. If it has changed since `at`, the check passes and counts as skipped.
@@ -104,7 +105,7 @@ cdef class Model:
     # --- counting a part of the keys --------------------------------------------------------------
 
     cdef int sort(self, order) except -1:
-        """Allows `count_from`. `order` has all tracked indexes, in the order of their keys."""
+        """Allows `count_from`. `order` has all tracked numbers, in the order of their keys."""
         cdef int64_t index
         ranks = np.empty(self.size, np.int64)
         ranks[order] = np.arange(self.size, 0, -1)
@@ -186,7 +187,8 @@ cdef class Model:
     cdef str check_count(self, int64_t count, int64_t first, int64_t end, int64_t at):
         """Checks the number of keys from the key `first` up to, but without, the key `end`.
 
-        Both are indexes. NO_INDEX as `end` sets no bound, and as `first` it means the whole set.
+        Both are key numbers. NO_INDEX as `end` sets no bound, and as `first` it means the whole
+        set.
         """
         cdef int64_t least = self.live
         cdef int64_t most = self.live

@@ -5,7 +5,7 @@ The load generator uses this for kvnode's own protocol, in which one message car
 events: (waiter, status, payload). A refusal's status is its code. The caller handles all messages
 but REQUESTS and RESPONSES.
 
-The server's *credit* limits the bytes of unanswered requests. Writes have no session, by which the
+The server's credit limits the bytes of unanswered requests. Writes have no session, by which the
 server would recognize a copy, because the load generator never resends one.
 """
 

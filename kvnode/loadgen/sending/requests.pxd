@@ -6,8 +6,8 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode.loadgen.sending.history cimport Invocation
 from kvnode.loadgen.sending.key_set cimport KeySet
 
-# What one request of an operation does. Each of KINDS begins with the step at the same position.
-# REVOKE comes last, because it is never a first step.
+# What one request of an operation does. Each of KINDS begins with the value at its position.
+# REVOKE comes last, because no operation begins with it.
 cdef enum Step:
     PUT, BATCH, SWAP, DELETE, READ_BEFORE_PUT, RANGE, LIST, COUNT, KEEP_ALIVE, GRANT, COMPACT
     REVOKE
@@ -22,11 +22,11 @@ cdef enum Outcome:
     NO_WORK  # it is neither a sample nor an error
 
 
-# A probe is a request that the server must refuse.
+# The state of a negative test, which is a request that the server must refuse.
 cdef enum ProbeState:
     NO_PROBE
-    PROBE_DUE  # the operation ends with a probe, if its kind has one
-    PROBING  # the current request is the probe
+    PROBE_DUE  # the operation ends with a negative test, if its kind has one
+    PROBING  # the current request is the negative test
 
 
 cdef class RequestTemplate:
@@ -34,7 +34,7 @@ cdef class RequestTemplate:
     cdef Step first_step
     cdef KeySet keys
     cdef bint new_keys  # each request takes keys that were never used
-    cdef bint latest_keys  # a request's index counts back from the newest key
+    cdef bint latest_keys  # a request's key number counts back from the newest key
     cdef bint serializable
     cdef bint keys_only
     cdef bint physical  # a compaction responds only when its work is done

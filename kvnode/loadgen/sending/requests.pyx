@@ -3,22 +3,22 @@
 The bytes are etcd's messages (proto/rpc.proto), which both protocols carry.
 docs/reference/load-generator.md describes the kinds.
 
-An operation sends one request at a time, and its *step* says what that request does. Most kinds
-have one step. A list repeats its step for each page, and a swap or a delete repeats it after a
-conflict. Two kinds have a second step:
+An operation sends one request at a time, and `step` holds the kind of that request. Most operations
+have one request kind. A list repeats its request for each page, and a swap or a delete repeats it
+after a conflict. Two operations go on to a second request kind:
 
     read-modify-write   READ_BEFORE_PUT, then PUT
     grant               GRANT, then REVOKE
 
-Keys are named by their *index* (key_set.pyx). An operation's *planned* time is when the schedule
-wants it sent. The *tally* collects the latencies and errors.
+Keys are named by their number (key_set.pyx). An operation's *planned time* is when the schedule
+wants it sent.
 
-With verification, a response is first checked by itself. What it *claims* about the store then goes
-to the history (history.pyx), which compares it with all other responses. A request's *ticket* has
-the highest revision that was seen before it was sent. A linearizable response can't be older.
+With verification, a response is first checked by itself. What it claims about the store then goes
+to the history (history.pyx), which compares it with all other responses. A request's `Invocation`
+has the highest revision that was seen before it was sent. A linearizable response can't be older.
 
 A server that never refuses anything would pass all checks of its responses. So with verification,
-some operations include a *probe*: a request that the server must refuse.
+some operations include a *negative test* (`probe`): a request that the server must refuse.
 """
 
 from libc.stdint cimport uint8_t
@@ -117,7 +117,8 @@ KINDS = (
 
 cdef enum:
     GRANT_SECONDS = 60
-    # Of every 256 swaps, deletes or grants, two are probes. That is too few to dominate p99.
+    # Of every 256 swaps, deletes or grants, two are negative tests. That is too few to dominate
+    # p99.
     PROBE_PERIOD = 256
     NO_REVISION = 1  # no key has it, because an empty store starts there
     COMPARE_MOD = 2
@@ -228,7 +229,8 @@ cdef class LoadRequest:
         if self.step not in (SWAP, DELETE):
             self.probe = PROBE_DUE
             return
-        # One probe compares with an older revision, and the other claims that the key is new.
+        # One negative test compares with an older revision, and the other asserts that the key is
+        # new.
         self.probe = PROBING
         if not self.compared_revision:
             # The key is not known to exist, so a comparison with 0 could be true.
@@ -261,7 +263,7 @@ cdef class LoadRequest:
             self.kind = KIND_RANGE
             self.encode_range(body)
         elif self.step == COMPACT and self.probe == PROBING:
-            # The probe reads the last revision that the compaction has discarded.
+            # The negative test reads the last revision that the compaction has discarded.
             self.kind = KIND_RANGE
             put_bytes_field(body, TAG_RANGE_KEY, slice_of(self.keys.prefix))
             put_int_field(body, TAG_RANGE_REVISION, self.compact_revision - 1)
@@ -278,7 +280,7 @@ cdef class LoadRequest:
             put_int_field(body, TAG_LEASE_REVOKE_ID, self.lease)
         if body.err:
             raise MemoryError
-        # Each request needs a ticket of its own, so this closes that of the previous one.
+        # Each request needs an `Invocation` of its own, so this closes that of the previous one.
         self.end()
         if self.keys.verify and self.kind in (KIND_PUT, KIND_TXN, KIND_RANGE):
             self.invocation = self.keys.history.open()
@@ -341,8 +343,8 @@ cdef class LoadRequest:
             return self.on_lease(slice_of(response))
         if self.probe == PROBING:
             return self.report_wrong("a compacted revision can still be read")
-        # With verification, every compaction ends with a probe. That reads the revision before
-        # this one, and revision 0 would mean the newest.
+        # With verification, every compaction ends with a negative test. That reads the revision
+        # before this one, and revision 0 would mean the newest.
         if self.keys.verify and self.compact_revision > 1:
             self.probe = PROBING
             return NEXT_STEP
@@ -394,7 +396,7 @@ cdef class LoadRequest:
             if self.probe == PROBING:
                 return self.report_wrong("a lease that was revoked still exists")
             if self.probe == PROBE_DUE:
-                # The probe revokes the same lease again, and expects it to be missing.
+                # The negative test revokes the same lease again, and expects it to be missing.
                 self.probe = PROBING
                 return NEXT_STEP
             return DONE
@@ -427,7 +429,7 @@ cdef class LoadRequest:
             self.compared_revision = decode_record(
                 bytes_at(otherwise, FIELD_RANGE_RESPONSE_KVS)
             ).revision
-            # A probe was meant to fail, so it does not count as a conflict.
+            # A negative test was meant to fail, so it does not count as a conflict.
             return NEXT_STEP if probed else CONFLICT
         if self.step == DELETE and not self.compared_revision:
             self.key_count = 0  # the key did not exist
@@ -478,8 +480,8 @@ cdef class LoadRequest:
             if current.revision == self.compared_revision:
                 return "a comparison failed although it was true"
             return self.check_range(result, revision, count_records(result))
-        # A probe that compares with 0 succeeds rightly if the key was deleted meanwhile. The
-        # history checks that case.
+        # A negative test that compares with 0 succeeds rightly if the key was deleted meanwhile.
+        # The history checks that case.
         if self.probe == PROBING and self.compared_revision:
             return FALSE_COMPARISON
         if self.step == DELETE and int_at(result, FIELD_DELETE_RANGE_RESPONSE_DELETED) != changes:

@@ -1,12 +1,12 @@
 """The loop that sends all requests of a load, over either protocol.
 
-A *source* is a plan of requests, and the clients that send them. Each client has at most one
-request in flight. Without a rate, a client sends its next request as soon as it is free. All times
-are nanoseconds of `clock_ns`. The loop runs on a thread of its own.
+A *request source* is a request plan, and the clients that send its requests. Each client has at
+most one request in flight. Without a rate, a client sends its next request as soon as it is free.
+All times are nanoseconds of `clock_ns`. The loop runs on a thread of its own.
 
 If a server stalls for a second, its clients send nothing meanwhile. Timing only what they send
-would hide most of that wait, which is known as *coordinated omission*. Invariants 1 and 2 prevent
-it. The results go to the *tally*, and a *link* is a connection.
+would hide most of that wait, which is known as coordinated omission. Invariants 1 and 2 prevent
+it. The results go to the tally.
 
 Invariants:
   1. With a rate, latency counts from the planned time, however late the request is sent. A request
@@ -68,11 +68,11 @@ cdef enum:
     GAP_NS = 500 * MS  # a time without any success that is worth reporting
     COMPACTION_TIMEOUTS = 30  # a compaction may take this many times as long as other requests
     LATENCY_STEPS = 256  # unsent requests whose waits differ by less share one sample
-    RESUMED_STREAMS = 8  # so many streams probe a resumption after the load
+    RESUMED_STREAMS = 8  # so many streams test a resumption after the load
     WARM_UP_PARTS = 5  # the warm-up ends early if it uses a fifth of the allowed bytes
 
-# The rows of a plan, which has a column for each request: its time after the start, the number of
-# its template, the index of its key, and a random number that selects its sizes.
+# The rows of a request plan, which has a column for each request: its time after the start, the
+# number of its template, the number of its key, and a random number that selects its sizes.
 cdef enum:
     DUE, OPERATION, KEY, RANDOM
 
@@ -541,8 +541,8 @@ cdef class SendLoop:
                 self.count_request()
                 return self.send(client)
         elif outcome != CONFLICT or self.may_send():
-            # The operation continues with its next step, or retries after a conflict. It keeps its
-            # planned time, so its latency covers all of its requests.
+            # The operation continues with its next request, or retries after a conflict. It keeps
+            # its planned time, so its latency covers all of its requests.
             if measured and outcome == CONFLICT:
                 self.conflicts += 1
             return self.send(client)

@@ -2,7 +2,7 @@
 
 The load's thread records each outcome. A request without a response counts as an error, and its
 wait counts as a latency too. Otherwise a server would look faster for dropping its slowest
-requests. A response is *wrong* if it has failed a check of its content.
+requests. A response is wrong if it has failed a check of its content.
 
 Outcomes during the warm-up are dropped, except for wrong responses.
 """

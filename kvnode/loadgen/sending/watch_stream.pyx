@@ -119,7 +119,7 @@ cdef class WatchVerifier:
     """Checks what the watches of one stream receive, and reports problems under `number`.
 
     It checks the order of a watch's responses itself. Each event, and each stretch without one, is
-    also a *claim* about the store, which history.pyx compares with the writes. A watch may lag too
+    also a claim about the store, which history.pyx compares with the writes. A watch may lag too
     far for that, so `check_totals` compares its count and checksum with the acknowledged changes.
     """
 
