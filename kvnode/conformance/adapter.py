@@ -1,8 +1,4 @@
-"""Runs a binding's adapter, and exchanges lines of JSON with it (docs/reference/adapter.md).
-
-A *binding* is the client library under test. It may be in any language. So its author writes an
-*adapter*: a program that reads commands such as a put, calls the library, and prints the replies.
-"""
+"""Runs a binding's adapter, and exchanges lines of JSON with it (docs/reference/adapter.md)."""
 
 import asyncio
 import json

@@ -1,6 +1,6 @@
 """The temporary cluster that the cases share. Its members die with this process.
 
-The *cases* test a client library, which reaches these members through a proxy that injects faults.
+The binding reaches these members only through the proxy.
 """
 
 import asyncio

@@ -1,8 +1,6 @@
 """The faults that several cases give to the proxy, and the conditions that select messages.
 
-The proxy stands between the cluster and the *binding*, the client library under test. A *fault* is
-a function that it calls with each message, and that may change or withhold it. For example,
-`when(is_response(Kind.PUT), drop)` loses every response to a put.
+For example, `when(is_response(Kind.PUT), drop)` loses every response to a put.
 """
 
 import asyncio

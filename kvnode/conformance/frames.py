@@ -1,8 +1,7 @@
 """Native frames in a form that the proxy can change, and that a person can read.
 
-A *frame* is a message of kvnode's ZeroMQ protocol (docs/reference/protocol.md): a header, followed
-by a body or by *items*, which are requests or responses. A long one travels in *pieces*. The proxy
-injects faults between the cluster and a client library under test.
+A frame of the native protocol (docs/reference/protocol.md) has a header, followed by a body or by
+items, which are requests or responses. A long frame travels in pieces.
 
 The client's codec is not used here, because it is among the things being tested.
 """
@@ -54,7 +53,7 @@ RESPONSE_TYPES: dict[int, Any] = {
 
 @dataclass
 class RequestItem:
-    """An item of REQUESTS. The referee sets `response` when the last one has been delivered."""
+    """An item of REQUESTS. `Referee` sets `response` when the last one has been delivered."""
 
     id: int
     kind: int

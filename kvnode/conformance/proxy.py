@@ -1,8 +1,6 @@
 """A TCP proxy in front of each member, which applies a case's faults to every frame.
 
-A *binding* is the client library under test. A *fault* is a function that may change or withhold a
-message. Each connection also has a *referee*, which checks the binding's frames against the rules
-of the protocol.
+Each connection also has its own protocol checker (`Referee`).
 
 The proxy is not a ZeroMQ peer, because a ROUTER can't cut one connection. It relays the handshake
 unchanged, and only finds the boundaries of frames (https://rfc.zeromq.org/spec/23): after a

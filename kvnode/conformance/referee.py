@@ -1,13 +1,13 @@
-"""Checks every frame of a binding against the rules that hold in all cases.
+"""The protocol checker: checks every frame of a binding against the rules that hold in all cases.
 
-A *binding* is the client library under test. Most rules here make a write execute exactly once. A
-write has a *sequence* number in a *session*, and must keep both while an earlier attempt may have
-been executed. With `lowest_open`, the binding lets the cluster forget the outcomes below that
-number, so it must not pass an unanswered write. The node limits how far sequences may run ahead of
-it (the *deduplication window*), and the bytes of pending requests (the *credit*).
+Most rules here make a write execute exactly once. A write has a sequence number in a session,
+and must keep both while an earlier attempt may have been executed. With `lowest_open`, the binding
+lets the cluster forget the outcomes below that number, so it must not pass an unanswered write. The
+node limits how far sequences may run ahead of it (the deduplication window), and the bytes of
+pending requests (the credit).
 
-The referee sees what the binding sends, and what the proxy delivers to it. A delivered frame may
-still be unread, so no check assumes that the binding has acted on a response.
+The protocol checker sees what the binding sends, and what the proxy delivers to it. A delivered
+frame may still be unread, so no check assumes that the binding has acted on a response.
 
 Invariant: no case makes the same write twice. So an equal body means that a write was resent.
 """

@@ -1,6 +1,6 @@
 """The rules that a binding can break. Each is a quotation from its page.
 
-A *binding* is the client library under test. A failed case prints the rule, and where to read it.
+A failed case prints the rule, and where to read it.
 """
 
 from enum import Enum

@@ -1,8 +1,4 @@
-"""Runs cases one after another, and prints their results.
-
-A *case* tests one behaviour of a client library. It gives commands to the *adapter*, a program that
-calls the library, while a proxy injects faults between the library and the cluster.
-"""
+"""Runs cases one after another, and prints their results."""
 
 import asyncio
 import signal

@@ -1,7 +1,7 @@
-"""The record of one case: what was sent, and the first failure.
+"""The transcript of one case: what was sent, and the first failure.
 
-A *case* tests a client library. If it fails, the last entries show how it got there. Each entry
-also wakes the case, so that it can wait for a condition without polling.
+If the case fails, the last entries show how it got there. Each entry also wakes the case, so that
+it can wait for a condition without polling.
 """
 
 import asyncio

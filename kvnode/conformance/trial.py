@@ -1,8 +1,7 @@
 """One run of a case, and the steps that cases are made of.
 
-A *binding* is the client library under test. A *case* gives commands to the *adapter*, a program
-that calls the binding, and injects faults into the proxy between the binding and the cluster. It
-then compares the adapter's replies with what the store really has.
+A case gives commands to the adapter, and injects faults into the proxy. It then compares the
+adapter's replies with what the store really has.
 """
 
 import json

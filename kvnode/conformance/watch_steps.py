@@ -1,7 +1,7 @@
 """The steps of the cases that use a watch.
 
-A *binding* is the client library under test. A case writes keys directly to the store, cuts the
-binding's connections at a proxy, and requires that its watch still reports each event once.
+A case writes keys directly to the store, cuts the binding's connections at a proxy, and requires
+that its watch still reports each event once.
 """
 
 from collections.abc import Iterator

@@ -1,6 +1,7 @@
 """The cases. Each module is a group, and each of its public coroutine functions is a case.
 
-A case must pass on a slow machine too, where a binding may time out and reconnect at any moment.
+Read `failover` first. A case must pass on a slow machine too, where a binding may time out and
+reconnect at any moment.
 """
 
 from collections.abc import Iterable

@@ -1,9 +1,5 @@
 """Checks that a binding fails over when members crash, stop, hang or lose their leader.
 
-A *binding* is the client library under test. Each public function is a *case*, and a *trial* is one
-run of it (conformance/trial). The case calls the binding through a program, the *adapter*, and
-injects faults into a proxy between the binding and a real cluster.
-
 `Trial.connect` creates the binding's client, and names the rule of the protocol that is tested. If
 a later step fails, that rule is reported as broken, together with the case's docstring.
 """

@@ -94,7 +94,8 @@ class TrialLease:
     async def open(self) -> TrialLease:
         trial = self.trial
         trial.inject(self._shorten)
-        # Each lease asks for another TTL, because the referee takes an equal body for a retry.
+        # Each lease asks for another TTL, because the protocol checker takes an equal body for a
+        # retry.
         self.command = trial.adapter.send("lease", ttl=REAL_TTL + len(trial.adapter.replies))
         await trial.expect(self.command, granted=True)
         return self

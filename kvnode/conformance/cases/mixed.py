@@ -1,7 +1,7 @@
 """One long run of random calls under random faults, compared with the store.
 
-It has rounds. Each makes some calls, waits for their replies, and checks them. The seed fixes the
-calls and their faults, but not how they overlap.
+It runs in test rounds, and conformance/mixed has its parts. The seed fixes the calls and their
+faults, but not how they overlap.
 """
 
 import asyncio

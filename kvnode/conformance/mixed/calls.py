@@ -1,11 +1,9 @@
 """Random reads and writes, and the checks of their replies.
 
-The client library under test makes these calls through a proxy that injects faults. Each *round*
-starts some calls, waits for them, and compares their replies with the store's history.
+The replies are compared with the store's history after each test round.
 
-The library may send a call several times. A *label*, such as the tag <17> in a value, identifies
-all these *attempts*. An attempt is *in doubt* if it got no response, or a code such as a timeout.
-The library must then not report that the write has failed, unless a refusal is marked FINAL.
+An attempt is in doubt if it got no response, or a code such as a timeout. The binding must then not
+report that the write has failed, unless a refusal is marked FINAL.
 
 Every written value is unique, so the history shows how often each write was executed.
 """

@@ -1,7 +1,7 @@
 """The changes of the case's keys, as read directly from the store.
 
-The replies of the client library under test are judged by them. A read is right if it matches any
-state since its call began. Every written value is unique, so `by_value` shows a repeated write.
+The binding's replies are judged by them. A read is right if it matches any state since its call
+began. Every written value is unique, so `by_value` shows a repeated write.
 """
 
 from bisect import bisect_right

@@ -1,10 +1,9 @@
 """Several leases that come and go.
 
-The *binding*, the client library under test, must keep them alive through a proxy that injects
-faults. They are checked after each *round* of random calls. The real TTLs are long, so that none
-expires on a slow machine.
+The binding must keep them alive despite the faults. They are checked after each test round. The
+real TTLs are long, so that none expires on a slow machine.
 
-Each has a long TTL of its own, which identifies it in a response. For most, the proxy reports a
+Each lease has a TTL of its own, which identifies it in a response. For most, the proxy reports a
 short one. A slow binding may then report a loss, but not again and again while rounds pass quickly.
 """
 

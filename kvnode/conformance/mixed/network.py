@@ -1,12 +1,9 @@
 """Gives each attempt of a request the fault that was drawn for it.
 
-A proxy applies these faults between the cluster and the *binding*, the client library under test.
 After a code in RETRYABLE, the binding must retry. After one in AMBIGUOUS, the write may have been
-executed.
-To *evict* a write is to pretend that the cluster has forgotten its outcome.
+executed. `_evict` simulates a lost outcome: it pretends that the cluster has forgotten the write.
 
-A *label* names a request through all its attempts. It is the tag in a write's value, such as
-`<17>`, the key of a get, or else the kind. A *script* lists the faults for a label's next attempts.
+A *script* lists the faults for the next attempts with one request tag.
 
 Invariant: scripts are finite, so a correct binding always finishes.
 """
@@ -106,7 +103,7 @@ class FaultyNetwork:
         return random.choices(list(weights), list(weights.values()))[0]
 
     def start_round(self) -> None:
-        """Forgets the attempts whose labels will be used again."""
+        """Forgets the attempts whose request tags will be used again."""
         self.session_lost = False
         for label in list(self.attempts):
             if not (isinstance(label, bytes) and _TAG.fullmatch(label)):

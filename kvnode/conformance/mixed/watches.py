@@ -1,7 +1,4 @@
-"""Several watches that come and go. Each must report exactly the history of its prefix.
-
-The *binding*, the client library under test, runs them through a proxy that injects faults.
-"""
+"""Several watches that come and go. Each must report exactly the history of its prefix."""
 
 from dataclasses import dataclass
 from random import Random
