@@ -1,5 +1,7 @@
 """The `kvnode` program. `main` finds a command in `catalog`, and imports only its module.
 
+Read `main` and `flags` first, and then a small command, such as etcdctl/alarm.py.
+
     etcdctl/     the commands that etcdctl has too
     pipeline/    `import`, `diff`, `history` and their relatives
     commands/    kvnode's other commands

@@ -1,4 +1,4 @@
-"""The flag -m, which stores the reason for a change with its revision."""
+"""The flag -m, which stores a commit message with the revision of a change."""
 
 import os
 from collections.abc import Callable

@@ -1,28 +1,28 @@
 """The process between `kvnode lock` and its command, which ends the command before the lock ends.
 
 `lock` can't do that itself, because it may be killed or frozen. The kernel can kill the command
-with its parent, but not the programs that a script has started. So this *guard* starts the command,
+with its parent, but not the programs that a script has started. So `lock_guard` starts the command,
 and adopts its orphans. All of them stay in `lock`'s process group, so the terminal and job control
-work as usual. Only Linux lets a process adopt orphans. Elsewhere it guards just the command.
+work as usual. Only Linux lets a process adopt orphans. Elsewhere, only the command itself is ended.
 
-A signal to that group may kill or stop the guard, and miss a program in another group. So the
-guard's parent is a *watchdog* in a session of its own. The two are also the witnesses by which
+A signal to that group may kill or stop `lock_guard`, and miss a program in another group. So its
+parent is a *watchdog* in a POSIX session of its own. The two are also the witnesses by which
 `signal_relay` tells which signals have reached the command already.
 
-    lock -> watchdog -> guard -> command
+    lock -> watchdog -> lock_guard -> command
 
     python -m kvnode.cli.children.lock_guard DESCRIPTOR GRACE_SECONDS COMMAND...
 
 Over the socket DESCRIPTOR, `lock` sends an UPDATE before the start, at short intervals, and for
-each signal. The guard replies with one RESULT when it is done.
+each signal. `lock_guard` replies with one RESULT when it is done.
 
 Invariants:
   1. The command gets SIGTERM once `lock` has died, or the lock is certain to last only for the
      grace period. After that period, all its processes get SIGKILL.
-  2. If the command dies of a signal, or ends after one that asks it to, the guard waits for its
+  2. If the command dies of a signal, or ends after one that asks it to, `lock_guard` waits for its
      orphans. Those that have not been asked to stop get SIGTERM. A command that ends by itself may
      leave a daemon behind.
-  3. If the guard dies, the watchdog gives SIGKILL to all the command's processes. If both die,
+  3. If `lock_guard` dies, the watchdog gives SIGKILL to all the command's processes. If both die,
      `lock` does that before it releases the lock.
 """
 
@@ -147,7 +147,7 @@ def kill_orphans(spared: Set[int] = frozenset()) -> None:
 
 
 def _watch(guard: int) -> None:
-    """Keeps the guard running, and ends the command's processes if it dies."""
+    """Keeps `lock_guard` running, and ends the command's processes if it dies."""
     os.setsid()
     while os.WIFSTOPPED(status := os.waitpid(guard, os.WUNTRACED)[1]):
         os.kill(guard, signal.SIGCONT)

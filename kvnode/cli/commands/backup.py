@@ -1,10 +1,7 @@
 """The `backup` commands, which keep backups of a cluster in a directory or an object store.
 
-That location is the *backup archive*. A *snapshot backup* is one snapshot. With --follow, the
-*archiver* also stores every change, in a *timeline*. A *lineage* is the life of one cluster's data,
-with all its backups and timelines. A restored cluster begins a new one. Revisions of two lineages
-can't be compared, so a restore asks which one is meant, until the operator has *retired* all but
-one.
+That location is the backup archive, and kvnode/backup explains its terms. Revisions of two lineages
+can't be compared, so a restore asks which one is meant, until the operator has retired all but one.
 
 Exit status: 0 done and verified; 1 failed, or a backup is corrupt; 128 wrong flags.
 """

@@ -1,13 +1,14 @@
 """The `migrate` command: offline migration from a stopped etcd, or live from a running one.
 
-A stopped etcd is converted in one step. For a running one, a *migrator* (--follow) on each machine
+A stopped etcd is converted in one step. For a running one, a migrator (--follow) on each machine
 reads etcd's WAL, and keeps a kvnode data directory current. --finish then runs a two-phase commit.
-It sets the *fence*, an alarm under which etcd refuses writes. If all migrators vote that they have
-the same data, it writes the decision *Go* into etcd's Raft log, and they stop etcd.
+It sets the fence, so that etcd refuses writes. If all migrators vote that they have the same data,
+it writes the decision Go into etcd's Raft log, and they stop etcd.
 
-The time before --finish is the *shadow phase*, in which the migrators compare their data with
-etcd's. A machine misses the decision if its etcd dies after the vote. The operator then brings it
-*evidence*: a token from --status on another machine, which says how far that one has come.
+kvnode/live_migration explains the protocol and its terms. In the shadow phase, before --finish, the
+migrators compare their data with etcd's. A machine misses the decision if its etcd dies after the
+vote. The operator then brings it evidence: a token from --status on another machine, which says
+how far that one has come.
 
 After Go, kvnode may have taken writes. So a failure from then on exits with 7 (unknown), and not
 with 1, which tells a script that etcd still serves.
@@ -213,7 +214,7 @@ def _finish(args: Args) -> None:
         _say("Go: waiting until kvnode serves on all machines")
         try:
             why_not = wait_for_kvnode(directory, client)
-        except (KvnodeError, OSError) as error:  # Status 1 would claim that etcd still serves.
+        except (KvnodeError, OSError) as error:  # Status 1 would say that etcd still serves.
             why_not = str(error)
     if why_not:
         raise Fault(

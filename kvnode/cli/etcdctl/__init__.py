@@ -1,5 +1,5 @@
 """The commands that etcdctl or etcdutl has too, with their flags and their output.
 
-Two of kvnode's own commands stand beside their close relatives: `status` in endpoint.py,
-and `kvnode session` in auth.py.
+Read kv.py first. Two of kvnode's own commands stand beside their close relatives: `status` in
+endpoint.py, and `kvnode session` in auth.py.
 """

@@ -23,7 +23,7 @@ from kvnode.client.blocking import Lock
 from kvnode.client.client import Client
 
 _EXIT_SIGNAL = 128  # plus the signal's number, as in a shell
-_UPDATE_SECONDS = 0.1  # how late the guard learns of a renewal, or that the key was deleted
+_UPDATE_SECONDS = 0.1  # how late `lock_guard` learns of a renewal, or of the key's deletion
 _LOST = "its key was deleted, or its lease was not renewed in time; another program may hold it now"
 
 
@@ -99,7 +99,7 @@ def _interrupt_on_termination() -> None:
 
 
 def _execute(command: list[str], held: Lock, grace_seconds: float) -> None:
-    """Runs a command under `lock_guard`, and keeps the guard informed until it is done."""
+    """Runs a command under `lock_guard`, and keeps that process informed until it is done."""
 
     def update(received: int = 0, _: object = None) -> None:
         if channel.fileno() >= 0:  # a signal may also arrive while the lock is released

@@ -1,1 +1,4 @@
-"""What several commands use to print: responses, tables, messages and progress bars."""
+"""What several commands use to print: responses, tables and messages.
+
+Read `responses` first, which selects the format of -w.
+"""
