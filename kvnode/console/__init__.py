@@ -1,7 +1,7 @@
 """The console of `kvnode ui`: a web page, and a server on loopback that answers its requests.
 
 It is an ordinary client of kvnode or etcd, and keeps nothing in the store. See
-docs/guides/use-the-console.md.
+docs/guides/use-the-console.md. Read `server` first, and then `keys`.
 
     server             the routes, and the checks that every request passes
     keys, edits        browsing and searching; writing

@@ -1,7 +1,7 @@
 """Lists the keys that have changed, as many as the page asks for.
 
-A summary of kvnode.pipeline has only the first 100. These lists have the same order, so a longer
-one starts with the keys that the page already shows.
+A summary of kvnode.pipeline has only the first 100 keys. These lists have the same order, so a
+longer one starts with the keys that the page already shows.
 """
 
 from collections.abc import Iterable

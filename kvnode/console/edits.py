@@ -1,11 +1,11 @@
 """Writes and deletes keys. Each public method answers one request of the page.
 
-The page is the web console. A user may explain a change with a *message*, as in Git. *Publish* is
-kvnode's request for an atomic set of changes, which fails if their keys were written meanwhile.
+A user may explain a change with a commit message, as in Git. Such a change is sent as a Publish,
+which fails if its keys were written meanwhile.
 
 Invariants:
   1. A write names the revision that the user saw, and changes nothing if that is out of date.
-  2. Only kvnode's Publish can carry a message. On etcd the write is made without it, and the
+  2. Only kvnode's Publish can carry a commit message. On etcd the write is made without it, and the
      response says `message_lost`.
 """
 
@@ -137,7 +137,7 @@ class EditRoutes:
     def _write(
         self, conditions: list[Condition], change: Operation, publish: Callable[[], bool] | None
     ) -> Json:
-        """Makes a change in a Txn. `publish` makes it with a message, if the store can do that."""
+        """Makes a change in a Txn. `publish` makes it with a commit message, if the store can."""
         if publish:
             try:
                 return {"done": _succeeds(publish)}

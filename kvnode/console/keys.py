@@ -1,10 +1,10 @@
 """Lists folders, searches, and reads keys. Each public method answers one request of the page.
 
-The page is the web console. A *folder* is a prefix that ends with a slash, and its *entries* are
-its keys and subfolders. *Spans* are the ranges of it that the user may read.
+A folder's entries are its keys and subfolders. Only the spans of keys that the user may read are
+listed (`access`).
 
 Invariants:
-  1. A page of a folder costs about one read per entry, however many keys the entries hold.
+  1. A page of a folder costs about one read per folder entry, however many keys the entries hold.
   2. Reading needs no quorum. Without one, a folder or a key is marked `stale`.
 """
 

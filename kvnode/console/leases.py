@@ -2,7 +2,8 @@
 
 A store has no list of locks. But a client that wants the lock NAME attaches the key NAME/LEASE to
 its lease (client/recipes/lock.py), so the leases lead to the locks. An election looks the same.
-Leases can't be read at a revision, so the events during their reading add the locks that they miss.
+Leases can't be read at a revision, so a lock that is taken while they are being read could be
+missed. The events of that time add such locks.
 
 A store refuses to list the leases, or a lease's keys, if the user may not read one of those keys.
 The keys that the user may read then lead to their leases. A response's `incomplete` has the reasons
