@@ -1,5 +1,7 @@
 """Configuration for programs that know nothing of kvnode. See docs/reference/sidecars.md.
 
+For `kvnode render`, read `rendered_files` first. For `kvnode exec`, read `variables`.
+
 key_feed         a mirror that gives whole revisions
 template         turns a revision into the text of a file
 template_files   holds the files of a template, so that an edit has no effect until SIGHUP

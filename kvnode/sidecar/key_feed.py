@@ -1,4 +1,4 @@
-"""Feeds `kvnode render` from a mirror: a local copy of a prefix that a watch keeps current."""
+"""Feeds `kvnode render` with whole revisions from a mirror (client/recipes)."""
 
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.recipes.mirror import AsyncMirror

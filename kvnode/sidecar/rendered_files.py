@@ -1,7 +1,7 @@
 """Keeps files current: renders a revision, checks the results, replaces the files, and reloads.
 
 This is `kvnode render`, for programs that read their settings from files. Templates turn keys into
-text. The *check* and the *reload* are the operator's commands, such as `nginx -t -c {file}` and
+text. The check and the reload are the operator's commands, such as `nginx -t -c {file}` and
 `nginx -s reload`.
 
 Invariants:
