@@ -197,13 +197,10 @@ class RaftNode(RaftState):
     def transfer_leadership(self, member: MemberID, cause: Cause = Cause.REQUESTED) -> None:
         """Transfer leadership to a voter. The attempt is abandoned after an election timeout.
 
-        A follower sends TRANSFER_LEADER instead, which the leader's caller has to handle.
+        Errors: NotLeaderError, TransferringError.
         """
         if self.role != LEADER:
-            if self.leader == NO_MEMBER:
-                raise NotLeaderError(self.leader)
-            self.send_to_leader(TRANSFER_LEADER, context=member)
-            return
+            raise NotLeaderError(self.leader)
         if member == self.id or member == self.transferee:
             return
         if member not in self.configuration.voters:
@@ -216,6 +213,15 @@ class RaftNode(RaftState):
             self.send_to(member, TIMEOUT_NOW)
         elif progress.state != SNAPSHOT:
             replication.send_append(self, member, progress)  # the response reveals lost entries
+
+    def request_transfer(self) -> None:
+        """Send TRANSFER_LEADER to the leader, whose caller then chooses a successor.
+
+        Errors: NotLeaderError if no leader is known.
+        """
+        if self.leader == NO_MEMBER:
+            raise NotLeaderError(self.leader)
+        self.send_to_leader(TRANSFER_LEADER)
 
     # Reads.
 

@@ -41,7 +41,7 @@ MESSAGE_TYPES: Final = frozenset(range(APPEND, TRANSFER_LEADER + 1))
 CONTEXT_TRANSFER: Final = 1
 # `Message.context` of an APPEND that only carries the commit index and needs no acknowledgement.
 CONTEXT_COMMIT: Final = 2
-# The context 3 is reserved: an old member may set it in each acknowledgement.
+# The context 3 is reserved, because releases up to 0.4 used it.
 
 
 class Role(IntEnum):
@@ -132,7 +132,7 @@ class Message:
                          context: the heartbeat round
     HEARTBEAT_RESPONSE   index: the last entry that is committed and durable; commit: the durable
                          commit index; context: the heartbeat round; reject: the sender's state
-                         machine is stalled (a member of 0.8 neither sets nor reads it)
+                         machine is stalled
     VOTE, PRE_VOTE       index, log_term: the candidate's last entry; term: the election's term;
                          commit, commit_term: a committed entry
     *VOTE_RESPONSE       with reject, commit and commit_term as above
@@ -142,8 +142,7 @@ class Message:
     READ_INDEX           context: the sender's batch number; log_term: its term; term is 0
     READ_INDEX_RESPONSE  index: the read index; context: the batch number; commit, commit_term: the
                          entry at the read index
-    TRANSFER_LEADER      the leader is about to be removed; context: the successor, which only a
-                         leader of 0.8 reads; term is 0
+    TRANSFER_LEADER      the leader is about to be removed; term is 0
     """
 
     type: int

@@ -45,7 +45,6 @@ from kvnode.net.frame_payload import Payload
 _REPORT = struct.Struct("<BQ")
 _HASH_ROW = struct.Struct("<QQ")
 HASHES_MAX = 1024
-EMPTY_STATE = {0: 0}  # the state hash before the first entry
 START_BYTES = 4  # of a start's random number
 _START_BITS = 8 * START_BYTES
 
@@ -224,8 +223,7 @@ class HashReport(NamedTuple):
     In quarantine, `applied` is the index that a snapshot must reach. Otherwise it is the applied
     index, or 0 if the sender could not go on without the receiver.
 
-    A member reports hashes only from a verified database. It includes EMPTY_STATE, by which a
-    member of 0.8 recognizes that.
+    A member reports hashes only from a verified database.
     """
 
     quarantined: bool

@@ -6,6 +6,7 @@ from kvnode.base.integer_types import MemberID
 from kvnode.raft.configuration import EMPTY, Change, ChangeType
 from kvnode.raft.errors import ProposalRefusedError
 from kvnode.raft.node import RaftNode
+from kvnode.raft.types import Role
 from tests.unit.raft.cluster import Cluster, Member
 
 STEPS = 700
@@ -144,8 +145,12 @@ class FaultRun:
         coverage["cuts"] += 1
 
     def transfer(self, member: Member) -> None:
+        successor = self.random.choice(list(self.cluster.members))
         try:
-            member.node.transfer_leadership(self.random.choice(list(self.cluster.members)))
+            if member.node.role == Role.LEADER:
+                member.node.transfer_leadership(successor)
+            else:
+                member.node.request_transfer()
             coverage["transfers"] += 1
         except ProposalRefusedError:
             pass

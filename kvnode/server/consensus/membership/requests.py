@@ -198,13 +198,7 @@ class MemberRequests:
             if not self.leadership_transfer.try_start(Cause.LEAVING):
                 return not node.sole
         else:
-            # A leader of 0.8 takes the successor that is named here. An earlier change may still
-            # promote or remove that one, and a learner may not know of its own promotion yet.
-            others = [voter for voter in node.configuration.voters if voter != node.leader]
-            if node.log.changes or not others:
-                return True
-            successor = node.id if node.is_voter() else min(others, key=self.members.is_gone)
-            node.transfer_leadership(successor)
+            node.request_transfer()
         request.transfer_term = node.term
         return True
 

@@ -50,7 +50,7 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import SALVAGE
 from kvnode.base.system.repeats import Repeats
 from kvnode.net.frames import Frame, ProcessHello, StateHashes
-from kvnode.net.peers.peer_frames import EMPTY_STATE, HashMismatch, HashReport, PeerFrame
+from kvnode.net.peers.peer_frames import HashMismatch, HashReport, PeerFrame
 from kvnode.raft.events import Cause
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import NO_MEMBER, Role
@@ -284,9 +284,9 @@ class IntegrityMonitor:
 
     def reported_hashes(self) -> dict[int, int]:
         """Return the hashes with which this member may outvote another."""
-        if self.is_verifying or self.quarantine_reason or not self.hashes:
+        if self.is_verifying or self.quarantine_reason:
             return {}
-        return self.hashes | EMPTY_STATE
+        return self.hashes
 
     def recent_reports(self) -> dict[int, HashReport]:
         """Return the reports of the other members that are present and not in quarantine."""

@@ -91,7 +91,7 @@ class MemberHealth:
             reported_at, report = self.reports().get(member, (-inf, None))
             is_full = member in self.disk.full_peers
             is_quarantined = report is not None and report.quarantined
-            # Only missing reports reveal an applier that hangs without work, or on a member of 0.8.
+            # Only missing reports reveal an applier that hangs without work.
             is_stalled = progress.is_stalled or self.loop.now > reported_at + REPORT_AGE_SECONDS_MAX
         lag = self._age(lambda sample: sample.committed > stored) - delay
         found = {

@@ -7,7 +7,6 @@ see.
 """
 
 import base64
-import re
 from typing import Any
 
 from google.protobuf.message import Message
@@ -24,7 +23,6 @@ ROOT = "root"
 ROOT_PERMISSION = authpb.Permission(permType=authpb.Permission.READWRITE, range_end=b"\0")
 CHANGES = [kind for kind in Kind if kind.request.changes_auth]
 """The kinds of requests that go through the Raft log."""
-BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")  # its length must also be a multiple of 4
 
 
 def propose(kind: int, node: LocalMember, request: Message, reply: Reply) -> None:
@@ -45,17 +43,6 @@ def propose_hashed(kind: int, node: LocalMember, request: Any, reply: Reply) -> 
         raise Refused(Grpc.UNKNOWN, str(error), Code.AUTH_FAILED) from None
 
 
-def propose_given_hash(kind: int, node: LocalMember, request: Any, reply: Reply) -> None:
-    """Propose a request with the client's own hash, which every member must decode alike.
-
-    Python 3.11 ignores excess padding, as in `AAAA=`, and Python 3.13 refuses it. So a malformed
-    hash is replaced with text that all refuse. The applier gives the error, in etcd's order.
-    """
-    if len(request.hashedPassword) % 4 or not BASE64.fullmatch(request.hashedPassword):
-        request.hashedPassword = "not base64"
-    propose(kind, node, request, reply)
-
-
 def user_add(node: LocalMember, request: rpcpb.AuthUserAddRequest, reply: Reply) -> None:
     """Add a user. With `no_password`, it can authenticate only with a certificate.
 
@@ -63,7 +50,7 @@ def user_add(node: LocalMember, request: rpcpb.AuthUserAddRequest, reply: Reply)
     """
     if request.options.no_password or (request.hashedPassword and not request.password):
         request.ClearField("password")
-        propose_given_hash(Kind.USER_ADD, node, request, reply)
+        propose(Kind.USER_ADD, node, request, reply)
     else:
         propose_hashed(Kind.USER_ADD, node, request, reply)
 
@@ -72,7 +59,7 @@ def user_change_password(
     node: LocalMember, request: rpcpb.AuthUserChangePasswordRequest, reply: Reply
 ) -> None:
     """Change a password, which logs out all clients of that user."""
-    submit = propose_hashed if request.password else propose_given_hash
+    submit = propose_hashed if request.password else propose
     submit(Kind.USER_CHANGE_PASSWORD, node, request, reply)
 
 

@@ -6,17 +6,16 @@ import pytest
 
 from kvnode._core.shared.counters import GENERATION, QUARANTINE_PENDING
 from kvnode.net.frames import Frame, StateHashes
-from kvnode.net.peers.peer_frames import EMPTY_STATE, HashReport, PeerFrame
+from kvnode.net.peers.peer_frames import HashReport, PeerFrame
 from kvnode.raft.types import Role
 from kvnode.server.consensus.safeguards.integrity import IntegrityMonitor
 
-OWN = {7: 100}
-SAME = OWN | EMPTY_STATE
-OTHER = {7: 200} | EMPTY_STATE
+SAME = {7: 100}
+OTHER = {7: 200}
 
 
 class Member:
-    """Member 1 of three, with the hashes OWN."""
+    """Member 1 of three, with the hashes SAME."""
 
     def __init__(self, leader: int) -> None:
         self.seconds = 0
@@ -39,7 +38,7 @@ class Member:
         for sender, hashes in enumerate(others, start=2):
             self.monitor.on_report(sender, HashReport(False, 7, hashes))
         self.monitor.on_tick()
-        self.monitor.on_state_hashes(StateHashes(verified, [], OWN).encode())
+        self.monitor.on_state_hashes(StateHashes(verified, [], SAME).encode())
         sent = [call.args for call in self.parts.members.send.call_args_list]
         *_, report = (data for _, kind, data in sent if kind == PeerFrame.REPORT)
         return bool(HashReport.decode(report).hashes)

@@ -265,11 +265,8 @@ def test_a_leader_does_not_hand_over_to_a_member_that_is_being_removed() -> None
 
 
 @pytest.mark.parametrize("has_entry", [True, False])
-def test_a_learner_waits_for_its_promotion_before_it_removes_the_leader(has_entry: bool) -> None:
-    """Until it knows of that commit, it sees no voter to which the leader could hand over.
-
-    A sole voter commits the promotion, and answers its client, before the learner has the entry.
-    """
+def test_a_learner_that_has_missed_its_promotion_asks_the_leader_to_hand_over(has_entry) -> None:
+    """A sole voter commits the promotion, and answers its client, before the learner knows."""
     member = Leader(2)
     member.depose()
     cluster, requests = member.cluster, member.membership.requests
@@ -285,10 +282,7 @@ def test_a_learner_waits_for_its_promotion_before_it_removes_the_leader(has_entr
     requests.enqueue(change(MemberOp.REMOVE, TWO), Mock(), deadline=9.0)
     requests.end_turn()
     member.links.send.assert_not_called()
-    cluster.stabilize()
-    requests.end_turn()
-    (request,) = member.node.messages
-    assert (request.type, request.context) == (TRANSFER_LEADER, ONE)
+    assert [message.type for message in member.node.messages].count(TRANSFER_LEADER) == 1
 
 
 def test_a_learner_that_is_not_promoted_passes_the_leaders_removal_on_in_the_end() -> None:
