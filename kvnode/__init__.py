@@ -8,7 +8,7 @@
 The exported names are imported on first use.
 """
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 __all__ = [
     "AppliedError",

@@ -6,7 +6,6 @@ import subprocess
 import tomllib
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -18,10 +17,9 @@ from tests.support.plugins.skips import need_programs
 from tests.support.servers.node import CLI
 from tests.support.servers.process import Server
 
-PREVIOUS_VERSION = "0.8.0"
+PREVIOUS_VERSION = "0.9.0"
 """The only version from which a rolling upgrade is supported."""
-PREVIOUS_COMMIT = "07302e29"
-SomeServer = TypeVar("SomeServer", bound=Server)
+PREVIOUS_COMMIT = "7ffe361b"
 
 
 @dataclass
@@ -41,7 +39,7 @@ class Build:
     def env(self) -> dict[str, str]:
         return {"PYTHONPATH": str(self.folder), "PYTHONSAFEPATH": "1"}
 
-    def adopt(self, server: SomeServer) -> SomeServer:
+    def adopt[SomeServer: Server](self, server: SomeServer) -> SomeServer:
         """Makes a stopped node or command run this build from its next start on."""
         server.argv[: len(CLI)] = self.cli
         server.env |= self.env

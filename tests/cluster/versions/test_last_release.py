@@ -74,7 +74,6 @@ class Upgrade:
         self.trial = trial
         self.old = old
         self.gateways = gateways
-        self.is_finished = False
         with cluster.root_client(cluster.leader()) as root:
             self.store_id = root.store_identity().store_id
         self.old_archiver = old.adopt(ArchiverProcess("archive", cluster.urls()))
@@ -116,7 +115,7 @@ class Upgrade:
                 )
             revision = min(root.range("r/").header.revision for root in roots)
             assert len({root.hash_kv(revision).hash for root in roots}) == 1
-            assert {root.supports_metadata() for root in roots} == {self.is_finished}
+            assert all(root.supports_metadata() for root in roots)
             assert len({len(root.role_get("app").permissions) for root in roots}) == 1
 
     def check_versions(self, *builds: Build) -> None:
@@ -167,7 +166,6 @@ class Upgrade:
         self.new_archiver.start()
         try:
             assert f"Format {FORMAT} is in force" in NEW.output(FINISH)
-            self.is_finished = True
             self.check_under_leader(self.cluster.nodes[1])
             self.check_archive(NEW)
         finally:
@@ -291,13 +289,6 @@ def test_the_old_version_restores_a_new_backup_and_refuses_a_new_plan(
         assert "1 added" in NEW.output("kvnode import --plan new.plan")
         NEW.output("kvnode top; kvnode backup --archive backups")
     old.output("kvnode backup restore --archive backups --data-dir restored")
-
-
-def test_metadata_is_not_sent_to_a_node_that_would_ignore_it(node: Node) -> None:
-    with node, Client(os.environ["KVNODE_ENDPOINTS"], timeout=60) as client:
-        with pytest.raises(KvnodeError, match="newer data format"):
-            client.publish({"k": "no"}, metadata={"k": "bool"})
-        assert client.get("k", metadata=True) is None
 
 
 # --- the WAL --------------------------------------------------------------------------------------
@@ -439,7 +430,7 @@ def random_log(seed: int, work_max: int, format: int) -> Iterator[str]:
         groups = [Group([random_grant(maker.random)])] if maker.flip(0.05) else maker.entry()
 
 
-@pytest.mark.parametrize("format", [2, 3])
+@pytest.mark.parametrize("format", [2, 3, 4])
 def test_random_entries_store_the_same_bytes(old: Build, format: int) -> None:
     """The small budgets make the result depend on each operation's cost."""
     budgets = [*range(50, 4000, 100), *[REQUEST_WORK_MAX] * 10]
