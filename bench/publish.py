@@ -1,4 +1,4 @@
-"""Writes saved rows into benchmarks.md and protocol.md, and into the README's table and chart.
+"""Writes saved rows into benchmarks.md and protocol.md, and into the README's tables and chart.
 
 Rows of full-size runs are first added to docs/reference/benchmarks.json. So a group that was not
 measured again keeps its figures and its conditions. That file has only the rows behind the
@@ -24,7 +24,7 @@ from bench.large_stores.outcomes import MEMORY
 from bench.large_stores.outcomes import TITLES as STORE_TITLES
 from bench.network.figures import TITLES as FAULT_TITLES
 from bench.planned.figures import TITLES as PLANNED_TITLES
-from bench.sections import bindings_table, cpu_key, page_sections, readme_table
+from bench.sections import bindings_table, cpu_key, page_sections, readme_tables
 from bench.storm.figures import TITLES as STORM_TITLES
 from bench.summary import (
     BINDINGS_TABLE,
@@ -108,7 +108,7 @@ def publish(results: Path, root: Path) -> None:
     rows |= _peak_memory(rows.values())
     replace_sections(root / "docs/reference/benchmarks.md", page_sections(rows))
     replace_sections(root / "docs/reference/protocol.md", {"bindings": bindings_table(rows)})
-    replace_sections(root / "README.md", {"figures": readme_table(rows)})
+    replace_sections(root / "README.md", {"figures": readme_tables(rows)})
     (root / "docs/images/benchmark.svg").write_text(
         chart({title: [rows[key] for key in keys] for title, keys in PANELS.items()}, IN_FLIGHT)
     )

@@ -7,7 +7,7 @@ from statistics import median
 
 from bench.harness.rows import CPU_SUFFIX, Row, ratios, spread
 from bench.planned import figures as planned
-from bench.summary import BINDINGS_TABLE, PAGE_TABLES, README_TABLE, Key, Table
+from bench.summary import BINDINGS_TABLE, PAGE_TABLES, README_TABLES, Key, Table
 from bench.wide import page as wide
 from kvnode.loadgen.results import figure
 
@@ -37,15 +37,20 @@ def _page_table(rows: Rows, table: Table, runs: Sequence[str]) -> str:
     return markdown(["measure", *table.sides, "ratio", "ahead", *cpu_head, "run"], lines)
 
 
-def readme_table(rows: Rows) -> str:
+def readme_tables(rows: Rows) -> str:
+    measured = [table for table in README_TABLES if rows.keys() & table.labels.keys()]
+    return "\n\n".join(_readme_table(rows, table) for table in measured)
+
+
+def _readme_table(rows: Rows, table: Table) -> str:
     """Returns the medians of both sides. That of the side which has won every round is bold."""
     lines = []
-    for key, label in README_TABLE.labels.items():
+    for key, label in table.labels.items():
         if row := rows.get(key):
             winner = _winner(row)
             medians = enumerate(_medians(row))
             lines.append([label, *(f"**{m}**" if side == winner else m for side, m in medians)])
-    return markdown(["median; the better one is bold", *README_TABLE.sides], lines)
+    return markdown(["median; the better one is bold", *table.sides], lines)
 
 
 def bindings_table(rows: Rows) -> str:

@@ -127,14 +127,22 @@ README_CLUSTERS = {
     ("failover", KILLED): "Failover after kill -9 of the leader",
     ("failover", FROZEN): "Failover after the leader hangs (either can win)",
 }
-"""The rows of the README's table that a plain `make bench` measures on three members."""
-README_TABLE = Table(
-    README_CLUSTERS
-    | {
-        ("idle", "Memory of a member"): "Memory of an idle member",
-        FEEDER: "Bulk load by the same Go program",
-    }
-)
+"""The README's rows against etcd that a plain `make bench` measures on three members."""
+_README_ETCD = README_CLUSTERS | {
+    ("idle", "Memory of a member"): "Memory of an idle member",
+    FEEDER: "Bulk load by the same Go program",
+}
+_README_NATS = {
+    ("nats", name): f"{name}, loopback"
+    for name in (
+        "Puts, 1,000 in flight",
+        "Gets, 1,000 in flight",
+        "Puts, one at a time",
+        "Gets, one at a time",
+    )
+}
+README_TABLES = Table(_README_ETCD), Table(_README_NATS, ("NATS", "kvnode over ZeroMQ"))
+"""Each peer has its own table, because the clusters and the protocols differ."""
 PAGE_TABLES = {
     "throughput": Table(THROUGHPUT, cpu_columns=MEMBERS_CPU),
     "sustained": Table({("sustained", name): name for name in sustained.UNITS}),

@@ -23,15 +23,15 @@ from bench.planned.figures import planned_rows
 from bench.planned.load import Costs
 from bench.planned.trial import Run
 from bench.publish import README_ROWS, publish
-from bench.sections import cpu_key, page_sections, readme_table
+from bench.sections import cpu_key, page_sections, readme_tables
 from bench.storm.figures import storm_rows
 from bench.storm.trial import Outcome
-from bench.summary import FAILOVERS, FEEDER, PAGE_TABLES, PEAK_MEMORY, PROTOCOLS, README_TABLE
+from bench.summary import FAILOVERS, FEEDER, PAGE_TABLES, PEAK_MEMORY, PROTOCOLS, README_TABLES
 from tests.support.servers.etcd import Etcd, require
 from tests.support.waiting import wait_until
 
 QUIET_PUT = "quiet", "Put: p50"
-SHOWN = {key for table in (README_TABLE, *PAGE_TABLES.values()) for key in table.labels}
+SHOWN = {key for table in (*README_TABLES, *PAGE_TABLES.values()) for key in table.labels}
 
 
 @pytest.mark.parametrize(
@@ -139,7 +139,14 @@ def test_the_readme_draws_the_zones_and_lists_loopback_too(root: Path) -> None:
     ],
 )
 def test_the_readme_marks_the_side_that_has_won_every_round(row: Row, end: str) -> None:
-    assert readme_table({QUIET_PUT: row}).endswith(end)
+    assert readme_tables({QUIET_PUT: row}).endswith(end)
+
+
+def test_the_readme_has_a_table_for_each_peer() -> None:
+    row = Row("x", "/s", [2], [1])
+    etcd, nats = readme_tables({QUIET_PUT: row, ("nats", "Puts, one at a time"): row}).split("\n\n")
+    assert "| etcd | kvnode |" in etcd and "| NATS | kvnode over ZeroMQ |" in nats
+    assert nats.endswith("| Puts, one at a time, loopback | **2 /s** | 1 /s |")
 
 
 def test_four_times_the_value_is_four_times_the_height() -> None:
