@@ -69,11 +69,11 @@ jobs:
       pull-requests: write
     steps:
       - &checkout
-        uses: actions/checkout@v5
+        uses: actions/checkout@v7
         with:
           persist-credentials: false
       - &python
-        uses: actions/setup-python@v6
+        uses: actions/setup-python@v7
         with:
           python-version: "3.15"
       - &install
@@ -105,7 +105,7 @@ jobs:
       # The name ties the plan to these files. A merge with other files finds no plan.
       - name: Name the plan
         run: echo "PLAN=plan-$(git rev-parse HEAD:config)" >> "$GITHUB_ENV"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ env.PLAN }}
           path: ${{ runner.temp }}/production.plan

@@ -17,7 +17,7 @@ jobs:
       matrix:
         machine: [ubuntu-24.04, ubuntu-24.04-arm]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/set-up
@@ -27,7 +27,7 @@ jobs:
           mkdir -p build/bench
           sudo env "PATH=$PATH" make bench 2>&1 | tee build/bench/output.md
       - if: ${{ !cancelled() }}
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: benchmarks-${{ runner.arch }}
           path: |

@@ -18,7 +18,7 @@ jobs:
     outputs:
       version: ${{ steps.version.outputs.version }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - id: version
@@ -40,11 +40,11 @@ jobs:
           sed -i "s|^  repository: kvnode$|$line|" deploy/chart/values.yaml
           grep -xF "$line" deploy/chart/values.yaml
           helm package deploy/chart --destination dist
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .python-version
       - run: pip install build && python -m build --sdist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: chart-and-source
           path: dist
@@ -58,7 +58,7 @@ jobs:
       matrix:
         machine: [ubuntu-24.04, ubuntu-24.04-arm]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/set-up
@@ -77,7 +77,7 @@ jobs:
         run: >-
           sudo env "PATH=$PATH" "KVNODE_TEST_ARCHIVE=$(echo dist/*.tar.gz)"
           make test-deploy ARGS="--no-skips tests/deploy/test_tarball.py"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: archive-${{ runner.arch }}
           path: dist
@@ -92,11 +92,11 @@ jobs:
       matrix:
         machine: [ubuntu-24.04, ubuntu-24.04-arm]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: pipx run 'cibuildwheel==4.*' --output-dir dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: wheels-${{ runner.arch }}
           path: dist
@@ -113,7 +113,7 @@ jobs:
     env:
       VERSION: ${{ needs.chart-and-source.outputs.version }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: |
@@ -122,7 +122,7 @@ jobs:
           mkdir dist
           docker save -o "dist/kvnode-$VERSION-image-$(uname -m).tar" "kvnode:$VERSION"
           gzip dist/*.tar
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: image-${{ runner.arch }}
           path: dist
@@ -140,7 +140,7 @@ jobs:
       GH_REPO: ${{ github.repository }}
     steps:
       # This job may change releases, so its action is pinned to a commit. A tag can be moved.
-      - uses: actions/download-artifact@634f93cb2916e3fdff6788551b99b062d0335ce0  # v5.0.0
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333  # v8.0.2
         with:
           merge-multiple: true
       - run: |
