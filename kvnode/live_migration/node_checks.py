@@ -199,7 +199,7 @@ def _check_own_name(certificates: PeerCertificates, own: Member) -> None:
     options = certificates.options
     hosts = [parse_url(url, SCHEMES).tls_host for url in own.peer_urls if has_tls(url)]
     if hosts and options.used and not options.auto:
-        names = names_of(certificates_in(options.cert_file)[0])
+        names = names_of(certificates_in(options.cert_file)[0].der)
         if not any(is_for(names, host) for host in hosts):
             raise ConfigError(f"--peer-cert-file {options.cert_file} is not for {hosts[0]}")
 

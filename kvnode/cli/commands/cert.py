@@ -18,8 +18,6 @@ from kvnode.cli.output.stdio import write_line
 from kvnode.config.bootstrap_settings import bootstrap_settings
 
 if TYPE_CHECKING:
-    from cryptography import x509
-
     from kvnode.net.tls.certificate_folder import CertificateFolder
 
 _LABEL = r"(?!-)[a-z0-9_-]{1,63}(?<!-)"
@@ -123,7 +121,7 @@ def list_command(args: Args) -> None:
             raise Fault(f"{given} has no .crt files", hint="name one: `kvnode cert list FILE`")
         for path in paths:
             for certificate in certificates_in(str(path)):
-                write_line(_describe(path, certificate))
+                write_line(_describe(path, certificate.der))
 
 
 cert = {"create": create, "renew": renew, "list": list_command}
@@ -146,20 +144,22 @@ def _open_folder(args: Args) -> CertificateFolder:
 
 
 def _write(folder: CertificateFolder) -> None:
+    from kvnode.net.tls.certificate_folder import der_of
+
     for action, path, certificate in folder.write():
-        write_line(f"{action} {_describe(path, certificate) if certificate else path}")
+        write_line(f"{action} {_describe(path, der_of(certificate)) if certificate else path}")
 
 
-def _describe(path: Path, certificate: x509.Certificate) -> str:
+def _describe(path: Path, der: bytes) -> str:
     from kvnode.net.tls.certificate_folder import hosts_of
-    from kvnode.net.tls.certificate_names import names_of
+    from kvnode.net.tls.certificate_names import decode_certificate, names_of
 
     try:
-        names = [common_name(names_of(certificate)), *sorted(hosts_of(certificate))]
+        names = [common_name(names_of(der)), *sorted(hosts_of(der))]
     except ValueError as error:
         raise Fault(f"{path}: {error}") from None
     shown = ", ".join(log_text(name.encode()) for name in names if name)
-    end = certificate.not_valid_after_utc
+    end = decode_certificate(der).expiry
     state = "valid until" if end > datetime.now(UTC) else "EXPIRED since"
     return f"{path}: {shown}; {state} {end:%Y-%m-%d %H:%M:%S %Z}"
 

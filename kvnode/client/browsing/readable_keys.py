@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Literal, NamedTuple
 
+from kvnode.base.connections.peer_certificate import common_name
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
 
@@ -82,14 +83,14 @@ def user_name(token: str, certificate_path: str) -> str:
     """
     try:
         import jwt
-        from cryptography import x509
+
+        from kvnode.net.tls.certificate_names import decode_pem_certificates, names_of
     except ImportError:
         return ""
-    with suppress(jwt.InvalidTokenError, OSError, ValueError, IndexError):
+    with suppress(jwt.InvalidTokenError, OSError, ValueError):
         if token:
             claims = jwt.decode(token.strip(), options={"verify_signature": False})
             return str(claims.get("username", ""))
         with open(certificate_path, "rb") as file:
-            subject = x509.load_pem_x509_certificate(file.read()).subject
-        return str(subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[0].value)
+            return common_name(names_of(decode_pem_certificates(file.read())[0].der))
     return ""

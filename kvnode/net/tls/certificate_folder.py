@@ -112,10 +112,10 @@ class CertificateFolder:
             if not names:
                 self._renew_ca(kind.ca)
             old = self._read_own(path, kind.ca)
-            name = common_name(names_of(old))
+            name = common_name(names_of(der_of(old)))
             if name != path.parent.name or _uses_of(old) != kind.uses:
                 raise ConfigError(f"{path} was made for another name or purpose: remove it")
-            new = self._sign(kind, name, old.public_key(), hosts_of(old), old)
+            new = self._sign(kind, name, old.public_key(), hosts_of(der_of(old)), old)
             self._outcomes[path] = Outcome("renewed", path, new)
 
     def write(self) -> Iterator[Outcome]:
@@ -152,7 +152,7 @@ class CertificateFolder:
         new = self._sign(kind, name, key, hosts, old)
         if old is None:
             self._outcomes[path] = Outcome("created", path, new)
-        elif lost := ", ".join(sorted(hosts_of(old) - hosts)):
+        elif lost := ", ".join(sorted(hosts_of(der_of(old)) - hosts)):
             raise ConfigError(
                 f"{path} would no longer be valid for {lost}: list all hosts of {name}. To drop "
                 "one, first remove its server.crt and peer.crt, and check its settings"
@@ -199,17 +199,21 @@ class CertificateFolder:
 
     def _read_own(self, path: Path, ca: str) -> x509.Certificate:
         certificate, *others = certificates_in(str(path))
-        if others or not self._authority(ca).has_signed(certificate):
+        if others or not self._authority(ca).has_signed(certificate.der):
             raise ConfigError(
                 f"{path} was not made by `kvnode cert` with {self._path / ca}.key: "
                 "put the right files back, or name a new folder with --certs-dir"
             )
-        return certificate
+        return x509.load_der_x509_certificate(certificate.der)
 
 
-def hosts_of(certificate: x509.Certificate) -> set[str]:
+def hosts_of(der: bytes) -> set[str]:
     """Returns the host names and IP addresses in a certificate. Errors: ValueError."""
-    return {host for _, host in names_of(certificate)["subjectAltName"]}
+    return {host for _, host in names_of(der)["subjectAltName"]}
+
+
+def der_of(certificate: x509.Certificate) -> bytes:
+    return certificate.public_bytes(Encoding.DER)
 
 
 def _contents(certificate: x509.Certificate) -> tuple[object, ...]:

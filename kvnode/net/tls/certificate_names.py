@@ -1,35 +1,46 @@
-"""Reads the names in a certificate, as leniently as Go and OpenSSL do.
+"""Reads certificates and revocation lists, as leniently as Go and OpenSSL do.
 
-The attributes of `cryptography` fail if any extension is not strict DER, such as an explicit
-CA:FALSE, or if any part of a name is in Latin-1. So this module decodes only the fields that it
-needs. Their layout is in RFC 5280, section 4.1. All functions raise ValueError for malformed ones.
+The X.509 classes of `cryptography` are stricter. They fail if any extension is not strict DER, such
+as an explicit CA:FALSE, or if any part of a name is in Latin-1. They also warn that they will
+refuse the serial number 0, which etcd accepts. So this module decodes the fields that kvnode needs.
+Their layout is in RFC 5280, sections 4.1 and 5.1. All functions raise ValueError for malformed
+input. None checks a signature.
 """
 
+import re
+from base64 import b64decode
 from collections.abc import Iterator
+from datetime import datetime
 from functools import lru_cache
 from ipaddress import ip_address
+from typing import Annotated, NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat import asn1
 
 from kvnode.base.connections.peer_certificate import Certificate
 
-SEQUENCE = b"\x30"
-EXTENSIONS = b"\xa3"
+CACHED_CERTIFICATES = 32
+"""Handshakes repeat certificates: those of the CAs, and the one that a program's replicas share."""
 DNS_NAME = b"\x82"
 IP_ADDRESS = b"\x87"
 ENCODINGS = {b"\x14": "latin-1", b"\x1c": "utf-32-be", b"\x1e": "utf-16-be"}
 """The string types that are not UTF-8, by tag."""
-ISSUER, SUBJECT = 1, 3
-"""Positions among the signed fields that are sequences."""
-UNREADABLE = (
-    ValueError,
-    TypeError,
-    x509.InvalidVersion,
-    x509.DuplicateExtension,
-    x509.UnsupportedGeneralNameType,
+PEM_BLOCK = re.compile(
+    rb"-----BEGIN ([^\n]*?)-----\s*+(?:[^\n:]*:[^\n]*\n)*+(.*?)-----END ", re.DOTALL
 )
-"""What `cryptography` raises for a malformed certificate."""
+"""Matches a block's label, and its body without header lines such as `Comment: x`."""
+
+
+class CertificateFields(NamedTuple):
+    """A certificate's DER, and some of its fields. The names and the public key are in DER too."""
+
+    der: bytes
+    serial_number: int
+    issuer: bytes
+    subject: bytes
+    public_key: bytes
+    expiry: datetime
 
 
 @asn1.sequence
@@ -45,35 +56,88 @@ class _Extension:
     value: bytes
 
 
-def _fields(signed: bytes, tag: bytes) -> list[asn1.TLV]:
-    return [field for field in asn1.decode_der(list[asn1.TLV], signed) if field.tag_bytes == tag]
+@asn1.sequence
+class _Validity:
+    start: asn1.TLV
+    end: asn1.UTCTime | asn1.GeneralizedTime
 
 
-def issuer_of(signed: x509.Certificate | x509.CertificateRevocationList) -> bytes:
-    """Returns the issuer's encoded name."""
-    data = (
-        signed.tbs_certificate_bytes
-        if isinstance(signed, x509.Certificate)
-        else signed.tbs_certlist_bytes
+@asn1.sequence
+class _CertificateBody:
+    version: Annotated[int | None, asn1.Explicit(0)]
+    serial_number: int
+    algorithm: asn1.TLV
+    issuer: asn1.TLV
+    validity: _Validity
+    subject: asn1.TLV
+    public_key: asn1.TLV
+    issuer_id: Annotated[bytes | None, asn1.Implicit(1)]
+    subject_id: Annotated[bytes | None, asn1.Implicit(2)]
+    extensions: Annotated[list[_Extension] | None, asn1.Explicit(3)]
+
+
+@asn1.sequence
+class _Revocation:
+    serial_number: int
+    date: asn1.TLV
+    extensions: list[_Extension] | None
+
+
+@asn1.sequence
+class _RevocationListBody:
+    version: int | None
+    algorithm: asn1.TLV
+    issuer: asn1.TLV
+    this_update: asn1.UTCTime | asn1.GeneralizedTime
+    next_update: asn1.UTCTime | asn1.GeneralizedTime | None
+    revocations: list[_Revocation] | None
+    extensions: Annotated[list[_Extension] | None, asn1.Explicit(0)]
+
+
+@asn1.sequence
+class _Signed:
+    body: asn1.TLV
+    algorithm: asn1.TLV
+    signature: asn1.BitString
+
+
+def pem_blocks(data: bytes, *labels: bytes) -> list[bytes]:
+    """Returns the DER of each block in a PEM file that has one of these labels."""
+    return [b64decode(body) for label, body in PEM_BLOCK.findall(data) if label in labels]
+
+
+@lru_cache(maxsize=CACHED_CERTIFICATES)
+def decode_certificate(der: bytes) -> CertificateFields:
+    body = asn1.decode_der(_Signed, der).body.parse(_CertificateBody)
+    return CertificateFields(
+        der,
+        body.serial_number,
+        issuer=asn1.encode_der(body.issuer),
+        subject=asn1.encode_der(body.subject),
+        public_key=asn1.encode_der(body.public_key),
+        expiry=body.validity.end.as_datetime(),
     )
-    return bytes(_fields(data, SEQUENCE)[ISSUER].data)
 
 
-def subject_of(certificate: x509.Certificate) -> bytes:
-    """Returns the subject's encoded name."""
-    return bytes(_fields(certificate.tbs_certificate_bytes, SEQUENCE)[SUBJECT].data)
+def decode_pem_certificates(data: bytes) -> list[CertificateFields]:
+    """Returns the certificates in a PEM file, which must have at least one."""
+    blocks = pem_blocks(data, b"CERTIFICATE", b"X509 CERTIFICATE")
+    if not blocks:
+        raise ValueError("it contains no certificate in PEM")
+    return [decode_certificate(der) for der in blocks]
 
 
-@lru_cache(maxsize=32)
-def names_of(certificate: x509.Certificate) -> Certificate:
-    """Returns the common names, host names and addresses, for base/connections/peer_certificate.
+def decode_revocation_list(der: bytes) -> tuple[bytes, set[int]]:
+    """Returns the issuer's name in DER, and the serial numbers of the revoked certificates."""
+    body = asn1.decode_der(_Signed, der).body.parse(_RevocationListBody)
+    return asn1.encode_der(body.issuer), {entry.serial_number for entry in body.revocations or ()}
 
-    The result is cached, because the replicas of a program share a certificate, and connect
-    together. Decoding it takes about a sixth of a server's handshake.
-    """
-    signed = certificate.tbs_certificate_bytes
-    subject = asn1.encode_der(_fields(signed, SEQUENCE)[SUBJECT])
-    parts = asn1.decode_der(list[asn1.SetOf[_Attribute]], subject)
+
+@lru_cache(maxsize=CACHED_CERTIFICATES)
+def names_of(der: bytes) -> Certificate:
+    """Returns the common names, host names and addresses, for base/connections/peer_certificate."""
+    body = asn1.decode_der(_Signed, der).body.parse(_CertificateBody)
+    parts = asn1.decode_der(list[asn1.SetOf[_Attribute]], asn1.encode_der(body.subject))
     common = [
         attribute.value
         for part in parts
@@ -83,15 +147,15 @@ def names_of(certificate: x509.Certificate) -> Certificate:
     texts = [bytes(name.data).decode(ENCODINGS.get(name.tag_bytes, "utf-8")) for name in common]
     return {
         "subject": tuple((("commonName", text),) for text in texts),
-        "subjectAltName": tuple(_alternative_names(signed)),
+        "subjectAltName": tuple(_alternative_names(body.extensions or [])),
     }
 
 
-def _alternative_names(signed: bytes) -> Iterator[tuple[str, str]]:
-    for field in _fields(signed, EXTENSIONS):
-        for extension in asn1.decode_der(list[_Extension], bytes(field.data)):
-            if extension.oid == x509.SubjectAlternativeName.oid:
-                for name in _fields(extension.value, DNS_NAME):
+def _alternative_names(extensions: list[_Extension]) -> Iterator[tuple[str, str]]:
+    for extension in extensions:
+        if extension.oid == x509.SubjectAlternativeName.oid:
+            for name in asn1.decode_der(list[asn1.TLV], extension.value):
+                if name.tag_bytes == DNS_NAME:
                     yield "DNS", bytes(name.data).decode("ascii")
-                for address in _fields(extension.value, IP_ADDRESS):
-                    yield "IP Address", str(ip_address(bytes(address.data)))
+                elif name.tag_bytes == IP_ADDRESS:
+                    yield "IP Address", str(ip_address(bytes(name.data)))

@@ -14,7 +14,6 @@ serial number, regardless of the list's signer and age.
 import datetime
 import logging
 import os
-import re
 import ssl
 import time
 from collections.abc import Iterator, Sequence
@@ -35,7 +34,13 @@ from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.atomic_file import atomic_file, fsync_parents
 from kvnode.base.files.file_state import file_state
-from kvnode.net.tls.certificate_names import UNREADABLE, issuer_of, names_of, subject_of
+from kvnode.net.tls.certificate_names import (
+    CertificateFields,
+    decode_pem_certificates,
+    decode_revocation_list,
+    names_of,
+    pem_blocks,
+)
 from kvnode.net.tls.contexts import new_context, reason_of, require_certificate
 from kvnode.net.tls.handshake import CertificateError, TlsError, TlsHandshake
 from kvnode.net.tls.issuing import alternative_names, encode_key, new_key
@@ -47,7 +52,6 @@ WARN_SECONDS = 30 * 86400.0
 WARN_AGAIN_SECONDS = 86400.0
 LOAD_TIMEOUT_SECONDS = 20.0
 RETRY_SECONDS = 0.5
-_PEM_CRL = re.compile(b"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
 _SEPARATE = (
     "A member can read and change everything, without a login. Give the members a CA of "
     "their own, or list them in --peer-cert-allowed-cn or --peer-cert-allowed-hostname"
@@ -67,11 +71,11 @@ def _files(options: TlsOptions) -> dict[str, str]:
     return {kind: path for kind, path in named.items() if path}
 
 
-def certificates_in(path: str) -> list[x509.Certificate]:
+def certificates_in(path: str) -> list[CertificateFields]:
     """Returns the certificates in a PEM file, or none for "". Errors: OSError, ConfigError."""
     try:
-        return x509.load_pem_x509_certificates(Path(path).read_bytes()) if path else []
-    except UNREADABLE as error:
+        return decode_pem_certificates(Path(path).read_bytes()) if path else []
+    except ValueError as error:
         raise ConfigError(f"{path}: {error}") from None
 
 
@@ -79,9 +83,7 @@ def expiries_of(options: TlsOptions) -> dict[str, float]:
     """Returns the earliest expiry in the "server", "ca" and "client" files, in seconds since 1970.
     Errors: OSError, ConfigError."""
     return {
-        kind: min(
-            certificate.not_valid_after_utc.timestamp() for certificate in certificates_in(path)
-        )
+        kind: min(certificate.expiry.timestamp() for certificate in certificates_in(path))
         for kind, path in _files(options).items()
         if kind in ("server", "ca", "client")
     }
@@ -169,15 +171,14 @@ class Certificates:
         flag = f"--{self.options.prefix or 'client-'}crl-file"
         try:
             data = Path(path).read_bytes()
-            lists = [x509.load_pem_x509_crl(pem) for pem in _PEM_CRL.findall(data)]
-            lists = lists or [x509.load_der_x509_crl(data)]
+            lists = [decode_revocation_list(der) for der in pem_blocks(data, b"X509 CRL") or [data]]
         except OSError as error:
             raise ConfigError(f"{flag} {path}: {error.strerror}") from None
         except ValueError:
             raise ConfigError(f"{flag} {path}: not a revocation list in DER or PEM") from None
         revoked: dict[bytes, set[int]] = {}
-        for crl in lists:
-            revoked.setdefault(issuer_of(crl), set()).update(entry.serial_number for entry in crl)
+        for issuer, serials in lists:
+            revoked.setdefault(issuer, set()).update(serials)
         return revoked
 
     def renew(self) -> bool:
@@ -221,7 +222,7 @@ class Certificates:
             return
         for issuer, serials in self.revoked.items():
             # etcd looks only at the certificates that were sent. The others need the right issuer.
-            issued = [cert for cert in handshake.path if issuer_of(cert) == issuer]
+            issued = [cert for cert in handshake.path if cert.issuer == issuer]
             if any(cert.serial_number in serials for cert in (*handshake.sent, *issued)):
                 raise CertificateError("its certificate was revoked")
         self._check_names(certificate)
@@ -239,9 +240,9 @@ class Certificates:
         """Yields the reasons why others would refuse this node's certificate, with remedies."""
         path = self.options.cert_file
         ca_file = self.options.trusted_ca_file
-        issuers = set(map(issuer_of, certificates_in(path)))
+        issuers = {certificate.issuer for certificate in certificates_in(path)}
         # Clients may trust a CA that this node does not know. Then only the chain is checked.
-        known = not issuers.isdisjoint(map(subject_of, certificates_in(ca_file)))
+        known = any(authority.subject in issuers for authority in certificates_in(ca_file))
         context = new_context()
         self._restrict(context)
         require_certificate(context, ca_file if known else path)
@@ -251,7 +252,7 @@ class Certificates:
     def warnings(self) -> Iterator[str]:
         """Yields what may cause refusals, depending on the certificates and flags of others."""
         path = self.options.trusted_ca_file
-        names = [subject_of(authority) for authority in set(certificates_in(path))]
+        names = [authority.subject for authority in set(certificates_in(path))]
         if len(set(names)) < len(names):
             yield (
                 f"--{self.options.prefix}trusted-ca-file {path} has two CAs with one name. Only "
@@ -301,10 +302,10 @@ class PeerCertificates(Certificates):
         ):
             try:
                 if path:
-                    self._check_names(names_of(certificates_in(path)[0]))
+                    self._check_names(names_of(certificates_in(path)[0].der))
             except CertificateError as error:
                 yield f"members with the same flags will refuse {flag} {path}: {error}"
-            except UNREADABLE:
+            except ValueError:
                 pass  # `problems` reports it
 
 
@@ -382,9 +383,9 @@ class SeparationWarning:
         self.path = clients.trusted_ca_file
         self.may_warn = clients.used and _admits_by_ca_alone(members)
         self.file_state: tuple[int, ...] = ()
-        self.authorities: list[x509.Certificate] = []
+        self.authorities: list[CertificateFields] = []
 
-    def on_verified(self, chain: Sequence[x509.Certificate]) -> None:
+    def on_verified(self, chain: Sequence[CertificateFields]) -> None:
         if not self.may_warn:
             return
         if (state := file_state(self.path)) != self.file_state:
@@ -399,20 +400,25 @@ class SeparationWarning:
             )
 
 
-def _have_same_key(first: x509.Certificate, second: x509.Certificate) -> bool:
+def _have_same_key(first: CertificateFields, second: CertificateFields) -> bool:
     """Returns whether two certificates are of one CA, which may be renewed or cross-signed."""
-    try:
-        return first.public_key() == second.public_key()
-    except (UnsupportedAlgorithm, *UNREADABLE):
-        return first == second
+    return first.public_key == second.public_key
 
 
-def _vouches_for(trusted: x509.Certificate, authority: x509.Certificate) -> bool:
-    """Returns whether the CA `authority` is `trusted`, a renewal of it, or was signed by it."""
+def _vouches_for(trusted: CertificateFields, authority: CertificateFields) -> bool:
+    """Returns whether the CA `authority` is `trusted`, a renewal of it, or was signed by it.
+
+    A signature that `cryptography` can't check does not count. `SeparationWarning` still sees it.
+    """
+    if _have_same_key(trusted, authority):
+        return True
+    if authority.issuer != trusted.subject:
+        return False
+    load = x509.load_der_x509_certificate
     try:
-        authority.verify_directly_issued_by(trusted)
-    except (InvalidSignature, UnsupportedAlgorithm, *UNREADABLE):
-        return _have_same_key(trusted, authority)
+        load(authority.der).verify_directly_issued_by(load(trusted.der))
+    except (InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError, x509.InvalidVersion):
+        return False
     return True
 
 
@@ -435,10 +441,8 @@ def self_signed(options: TlsOptions) -> None:
     cert = options.cert_file
     key = options.key_file
     now = datetime.datetime.now(datetime.UTC)
-    if os.path.exists(cert) and os.path.exists(key):
-        with open(cert, "rb") as file:
-            if x509.load_pem_x509_certificate(file.read()).not_valid_after_utc > now:
-                return
+    if os.path.exists(cert) and os.path.exists(key) and certificates_in(cert)[0].expiry > now:
+        return
     os.makedirs(os.path.dirname(cert), mode=0o700, exist_ok=True)
     fsync_parents(os.path.dirname(cert))
     addresses = [parse_url(url, SCHEMES) for url in options.urls]

@@ -18,14 +18,12 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import cached_property, partial
 
-from cryptography import x509
-
 from kvnode.base.connections.certificate_errors import REMEDIES, VERIFY_REMEDIES
 from kvnode.base.connections.peer_certificate import Certificate
 from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
 from kvnode.net.listening_sockets import peek
-from kvnode.net.tls.certificate_names import UNREADABLE, names_of
+from kvnode.net.tls.certificate_names import CertificateFields, decode_certificate, names_of
 from kvnode.net.tls.contexts import ServerContext, reason_of
 from kvnode.net.tls.tls_transport import RECORD_BYTES
 
@@ -113,9 +111,9 @@ class TlsHandshake:
         self.budget_bytes = HANDSHAKE_BYTES_MAX
         self.hello: bytes | None = None
         """The bytes received so far, while the server may have to start again for TLS 1.2."""
-        self.sent: list[x509.Certificate] = []
+        self.sent: list[CertificateFields] = []
         """The certificates that the other side has sent, its own first."""
-        self.path: list[x509.Certificate] = []
+        self.path: list[CertificateFields] = []
         """The certificates from the other side's own to a trusted CA, if one is required."""
         self.certificate: Certificate | None = None
 
@@ -198,10 +196,10 @@ class TlsHandshake:
             raise CertificateError("it resumed a session instead of sending its certificate")
         sent, verified = self.tls.get_unverified_chain(), self.tls.get_verified_chain()
         try:
-            self.sent = [x509.load_der_x509_certificate(der) for der in sent]
-            self.path = [x509.load_der_x509_certificate(der) for der in verified]
-            self.certificate = names_of(self.sent[0])
-        except UNREADABLE as error:
+            self.sent = [decode_certificate(der) for der in sent]
+            self.path = [decode_certificate(der) for der in verified]
+            self.certificate = names_of(sent[0])
+        except ValueError as error:
             raise CertificateError(
                 f"its certificate can't be read: {error}", "reissue it with a current tool"
             ) from None

@@ -76,12 +76,13 @@ class Authority:
             builder = builder.add_extension(alternative_names(hosts), critical=False)
         return builder.sign(self._key, hashes.SHA256())
 
-    def has_signed(self, certificate: x509.Certificate) -> bool:
+    def has_signed(self, der: bytes) -> bool:
         try:
+            certificate = x509.load_der_x509_certificate(der)
             self._key.public_key().verify(
                 certificate.signature, certificate.tbs_certificate_bytes, ec.ECDSA(hashes.SHA256())
             )
-        except InvalidSignature:
+        except (InvalidSignature, ValueError, x509.InvalidVersion):
             return False
         return certificate.issuer == self.name
 

@@ -36,7 +36,6 @@ from contextlib import closing, contextmanager, suppress
 from typing import Any, NamedTuple
 
 import uvloop
-from cryptography import x509
 
 from kvnode._core.shared import connection_errors
 from kvnode.base.connections.peer_certificate import Certificate, is_for
@@ -53,6 +52,7 @@ from kvnode.net.peers.peer_endpoints import (
     router_path,
 )
 from kvnode.net.resolver import DnsAnswer, Resolver, addresses_of, is_address, names_of
+from kvnode.net.tls.certificate_names import CertificateFields
 from kvnode.net.tls.certificates import PeerCertificates, SeparationWarning, wait_for
 from kvnode.net.tls.contexts import reason_of
 from kvnode.net.tls.handshake import (
@@ -96,7 +96,7 @@ class Relay:
         self,
         options: TlsOptions,
         folder: str,
-        on_verified: Callable[[Sequence[x509.Certificate]], None] = lambda chain: None,
+        on_verified: Callable[[Sequence[CertificateFields]], None] = lambda chain: None,
     ) -> None:
         self.on_verified = on_verified
         self.options = options

@@ -107,10 +107,7 @@ def test_a_lifetime_changes_only_on_request(bare: Run) -> None:
         ok(bare("cert", *line.split()))
         found = (certificates_in(f"certs/{name}.crt")[0] for name in (CLIENT, PEER))
         now = datetime.now(UTC)
-        return [
-            round((certificate.not_valid_after_utc - now) / timedelta(days=1))
-            for certificate in found
-        ]
+        return [round((certificate.expiry - now) / timedelta(days=1)) for certificate in found]
 
     assert days_after("create --users=ann --valid-for=1d") == [1, 365]
     assert days_after("renew n1 --valid-for=3650d") == [1, 3650]
@@ -148,7 +145,7 @@ def test_the_longest_name_and_time(bare: Run) -> None:
     ok(bare("cert", "create", "--users", "é" * 32, "--valid-for=3650d"))
     (own,) = certificates_in(f"certs/users/{'é' * 32}/client.crt")
     (ca,) = certificates_in("certs/members/n1/ca.crt")
-    assert own.not_valid_after_utc <= ca.not_valid_after_utc
+    assert own.expiry <= ca.expiry
 
 
 def test_any_missing_certificate_or_key_but_the_key_of_a_ca_is_created_again(bare: Run) -> None:

@@ -1,13 +1,14 @@
 """Names are read from certificates that `cryptography`'s own attributes refuse."""
 
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from kvnode.base.connections.peer_certificate import common_name
-from kvnode.net.tls.certificate_names import issuer_of, names_of, subject_of
+from kvnode.net.tls.certificate_names import decode_certificate, decode_revocation_list, names_of
 from tests.support.servers.authority import Authority
 
 
@@ -23,7 +24,7 @@ from tests.support.servers.authority import Authority
 )
 def test_string_types(tmp_path: Path, encoded: bytes, name: str) -> None:
     der = Authority(tmp_path).issue("name").made.public_bytes(Encoding.DER)
-    changed = x509.load_der_x509_certificate(der.replace(b"\x0c\x04name", encoded))
+    changed = der.replace(b"\x0c\x04name", encoded)
     assert common_name(names_of(changed)) == name
 
 
@@ -31,10 +32,34 @@ def test_only_the_subject_and_its_alternative_names_count(tmp_path: Path) -> Non
     ca = Authority(tmp_path)
     issuer_names = x509.IssuerAlternativeName([x509.DNSName("issuer.example")])
     own = ca.member(cn="", hosts=("a.example", "::1"), more=[issuer_names])
-    assert names_of(own.made) == {
+    assert names_of(own.made.public_bytes(Encoding.DER)) == {
         "subject": (),
         "subjectAltName": (("DNS", "a.example"), ("IP Address", "::1")),
     }
-    revoked = x509.load_der_x509_crl(ca.revoke(tmp_path / "crl", own).read_bytes())
-    assert issuer_of(own.made) == issuer_of(revoked) == subject_of(ca.root.made)
-    assert subject_of(own.made) != subject_of(ca.root.made)
+
+
+@pytest.mark.parametrize("days", [1, 36500])  # dates from 2050 on have another type
+def test_the_fields_are_those_that_cryptography_reads(tmp_path: Path, days: int) -> None:
+    ca = Authority(tmp_path)
+    own = ca.member(days=(-1, days))
+    made, der = own.made, own.made.public_bytes(Encoding.DER)
+    issuer, subject = made.issuer.public_bytes(), made.subject.public_bytes()
+    key = made.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    expected = der, made.serial_number, issuer, subject, key, made.not_valid_after_utc
+    assert decode_certificate(der) == expected
+    for revoked in ([], [own]):
+        crl = ca.revoke(tmp_path / "crl", *revoked).read_bytes()
+        assert decode_revocation_list(crl) == (issuer, {made.serial_number for _ in revoked})
+
+
+def test_malformed_input_raises_only_value_error(tmp_path: Path) -> None:
+    ca = Authority(tmp_path)
+    own = ca.member()
+    der, crl = own.made.public_bytes(Encoding.DER), ca.revoke(tmp_path / "crl", own).read_bytes()
+    for decode, data in ((decode_certificate, der), (names_of, der), (decode_revocation_list, crl)):
+        for at in range(len(data)):
+            with pytest.raises(ValueError):
+                decode(data[:at])
+            for byte in (b"\x00", b"0", b"9", b"\xff"):
+                with suppress(ValueError):
+                    decode(data[:at] + byte + data[at + 1 :])

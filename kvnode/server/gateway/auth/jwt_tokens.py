@@ -10,7 +10,6 @@ changed file can't be read, the old key stays in use.
 import base64
 import logging
 import math
-import re
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,7 +17,6 @@ from pathlib import Path
 from typing import Any
 
 import jwt
-from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 
@@ -27,6 +25,7 @@ from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.file_state import file_state
 from kvnode.base.text.durations import parse_duration
+from kvnode.net.tls.certificate_names import PEM_BLOCK, decode_certificate
 from kvnode.server.gateway.admission.admission import Admission, Login
 from kvnode.server.gateway.auth.stored_users import StoredUsers
 
@@ -39,8 +38,6 @@ METHODS = frozenset(
 KNOWN_OPTIONS = ("sign-method", "pub-key", "priv-key", "ttl")
 # golang-jwt checks only exp and nbf.
 CHECKS: Any = {f"verify_{claim}": False for claim in ("iat", "aud", "sub", "jti", "iss")}
-_PEM = re.compile(rb"-----BEGIN [^\n]*?-----\s*+(?:[^\n:]*:[^\n]*\n)*+(.*?)-----END ", re.DOTALL)
-"""Matches a block's body, without header lines such as `Comment: x`."""
 
 
 def _read_if_named(path: str | None) -> bytes:
@@ -52,15 +49,15 @@ def _private_key(der: bytes) -> Any:
 
 
 def _certified_key(der: bytes) -> Any:
-    return x509.load_der_x509_certificate(der).public_key()
+    return serialization.load_der_public_key(decode_certificate(der).public_key)
 
 
 def _load_key(name: str, data: bytes, *loaders: Callable[[bytes], Any]) -> Any:
     """Return the first key in a PEM file. As in etcd, a block's label does not matter.
     Raises ValueError."""
-    for body in _PEM.findall(data):
+    for _, body in PEM_BLOCK.findall(data):
         for load in loaders:
-            with suppress(ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion):
+            with suppress(ValueError, TypeError, UnsupportedAlgorithm):
                 return load(base64.b64decode(body))
     kinds = "private key without a password" if name == "priv-key" else "public key or certificate"
     raise ValueError(f"{name} contains no {kinds} in PEM")
