@@ -10,7 +10,7 @@ member table stores it. Only `kvnode upgrade finish` raises it (server/consensus
 
 from kvnode.base.errors import NewerFormatError
 
-ETCD_VERSION = "3.7.1"
+ETCD_VERSION = "3.7.5"
 """Reported in Status.version, in `etcdserver` of /version, and by `kvnode --version`."""
 
 ETCD_CLUSTER_VERSION = "3.7.0"

@@ -4,9 +4,6 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from kvnode.base.versions import ETCD_VERSION
-from tests.support.servers import etcd
-
 OWN_FIELDS = {"cluster_id", "member_id", "raft_term", "ID", "peerURLs", "clientURLs", "name",
               "dbSize", "dbSizeInUse", "leader", "raftIndex", "raftTerm", "raftAppliedIndex",
               "dbSizeQuota"}  # fmt: skip
@@ -23,8 +20,6 @@ def blank(message: Any) -> Any:
                 getattr(message, field.name).append("set")
             else:
                 setattr(message, field.name, "set" if isinstance(value, str) else 1)
-        elif value == etcd.VERSION:  # a patch release of etcd has the same API
-            setattr(message, field.name, ETCD_VERSION)
         elif field.name == "errors":
             # Go's text format uses one or two spaces, depending on the build.
             message.errors[:] = [" ".join(text.split()) for text in value]

@@ -1,4 +1,4 @@
-"""Compares kvnode's .proto files with the descriptors of etcd 3.7.1, field by field.
+"""Compares kvnode's .proto files with the descriptors of etcd 3.7, field by field.
 
 tests/peers/schema prints the descriptors compiled into etcd's Go modules. The comparison covers
 everything visible on the wire, in JSON or through reflection: names, numbers, types, labels,

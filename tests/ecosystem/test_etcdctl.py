@@ -1,4 +1,4 @@
-"""Runs every command that a single member can serve with etcdctl 3.7.1 and Debian's 3.4."""
+"""Runs every command that a single member can serve with etcdctl 3.7 and Debian's 3.4."""
 
 import contextlib
 import json

@@ -17,7 +17,7 @@ import pytest
 from tests.ecosystem import programs
 from tests.ecosystem.suite import Result, add_result, need, run
 from tests.ecosystem.targets import TARGETS, Target, serve
-from tests.support.servers.etcd import find, why_missing
+from tests.support.servers.etcd import VERSION, find, why_missing
 
 OWN_SECONDS_MAX = 280
 VERSIONS = {"etcd3": "0.12.0", "aetcd": "1.0.0", "etcd3gw": "2.8.0"}
@@ -83,7 +83,7 @@ def _own_tests(client: str, server: str, interpreter: Path, source: Path, path: 
                     "TEST_ENDPOINT": endpoint,
                     "PYTHON_ETCD_HTTP_URL": f"http://{endpoint}",
                     "TEST_ETCD_HTTP_URL": f"http://{endpoint}",
-                    "TEST_ETCD_VERSION": "v3.7.1",
+                    "TEST_ETCD_VERSION": f"v{VERSION}",
                     "PYTHONPATH": str(programs.HERE / "python"),
                     "PATH": path,
                     "PYTHONDONTWRITEBYTECODE": "1",

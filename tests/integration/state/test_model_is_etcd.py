@@ -1,4 +1,4 @@
-"""Validates the reference model of the state machine against etcd 3.7.1.
+"""Validates the reference model of the state machine against etcd 3.7.
 
 Sends random puts, deletes, ranges, transactions and compactions to etcd's JSON gateway. Compares
 error messages and all response fields except the IDs and term in the header.

@@ -4,8 +4,6 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from kvnode.base.versions import ETCD_VERSION
-from tests.support.servers import etcd
 from tests.support.waiting import wait_until
 
 HEADERS = (
@@ -33,8 +31,6 @@ def plain(value: Any) -> Any:
         return {k: plain(v) for k, v in value.items() if k not in OWN}
     if isinstance(value, list):
         return [plain(item) for item in value]
-    if value == etcd.VERSION:  # a patch release of etcd has the same API
-        return ETCD_VERSION
     if isinstance(value, str) and value.startswith("proto:"):
         # etcd's message includes a position in the body, and its spacing depends on the build.
         words = value.replace("\xa0", " ").split(" ")

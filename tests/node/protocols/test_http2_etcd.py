@@ -1,4 +1,4 @@
-"""Compares HTTP/2 over TLS with etcd 3.7.1. gRPC and plain HTTP share the client port.
+"""Compares HTTP/2 over TLS with etcd 3.7. gRPC and plain HTTP share the client port.
 
 Responses are compared as in test_http_etcd. Both servers must also work behind Go's reverse proxy.
 """

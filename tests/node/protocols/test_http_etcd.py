@@ -1,4 +1,4 @@
-"""Sends the same HTTP/1.1 requests to kvnode and etcd 3.7.1 and compares the responses.
+"""Sends the same HTTP/1.1 requests to kvnode and etcd 3.7 and compares the responses.
 
 The comparison covers the status, the headers in HEADERS and the body. JSON bodies are compared
 without server-specific fields, and other bodies byte for byte. The last section sends raw bytes to

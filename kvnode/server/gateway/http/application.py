@@ -4,7 +4,7 @@
 |---|---|
 | `POST /v3/...`, `/v3beta/...` | the JSON gateway, unless --enable-grpc-gateway=false |
 | `GET /health`, `/livez`, `/readyz` | see `probes` |
-| `GET /version` | `{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}` |
+| `GET /version` | `{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}` |
 | `/metrics`, with any method | see `metrics` |
 | `GET /members` | the members, in the format of etcd's peer port; authorized as MemberList |
 | `GET /debug/vars` | the command line, descriptor limit, memory and Raft state |

@@ -170,7 +170,7 @@ def test_only_format_2_reports_that_it_has_no_store_id(node, format, code):
 
 def test_status(node, router):
     assert router.call(M + "Status", rpcpb.StatusRequest()) == rpcpb.StatusResponse(
-        header=HEADER, version="3.7.1", dbSize=4096, dbSizeInUse=1024, dbSizeQuota=2 << 30,
+        header=HEADER, version="3.7.5", dbSize=4096, dbSizeInUse=1024, dbSizeQuota=2 << 30,
         leader=8, raftIndex=20, raftAppliedIndex=19, raftTerm=2, storageVersion="3.7.0",
         downgradeInfo=rpcpb.DowngradeInfo(),
     )  # fmt: skip
