@@ -25,7 +25,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.deploy
 
-OPERATOR = "github.com/prometheus-operator/prometheus-operator@v0.93.1"
+OPERATOR = "github.com/prometheus-operator/prometheus-operator@v0.96.0"
 MONITORING = {"podMonitor": True, "prometheusRule": True, "labels": {"release": "prometheus"}}
 VALUES = {
     "monitoring": MONITORING,

@@ -10,7 +10,7 @@ from tests.support.servers.node import Node
 
 def test_clientv3(server: Target) -> None:
     program = need(programs.go, "go", "suite")
-    run("go clientv3 3.7.1", server.name, [program, server.endpoints], cases_min=97)
+    run("go clientv3 3.7.5", server.name, [program, server.endpoints], cases_min=97)
 
 
 @pytest.mark.parametrize("version", ["3.4.13", "3.5.0", "3.5.1", "3.6.5"])

@@ -29,7 +29,7 @@ from tests.support.servers.programs import program
 from tests.support.waiting import wait_until
 
 SECONDS_MAX = 60.0
-VERSION = "4.1.5"
+VERSION = "5.0.0"
 USERS = (
     "user add root:secret",
     "user grant-role root root",

@@ -32,7 +32,7 @@ def secure(
 
 def test_clientv3(secure: Target) -> None:
     program = need(programs.go, "go", "suite")
-    run("go clientv3 3.7.1", secure.name, [program, secure.endpoints], cases_min=94)
+    run("go clientv3 3.7.5", secure.name, [program, secure.endpoints], cases_min=94)
 
 
 def test_node(secure: Target) -> None:
@@ -59,4 +59,4 @@ def test_python(secure: Target) -> None:
 
 def test_jetcd(secure: Target) -> None:
     command = cast(Sequence[str], need(programs.java, "java", "Suite"))
-    run("java jetcd 0.8.7", secure.name, [*command, secure.urls], cases_min=17)
+    run("java jetcd 0.8.8", secure.name, [*command, secure.urls], cases_min=17)
