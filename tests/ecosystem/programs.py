@@ -244,7 +244,7 @@ def java(name: str, main_class: str) -> list[str]:
             [
                 compiler,
                 "--release",
-                "17",
+                "25",
                 "-Xlint:all,-processing",
                 "-parameters",
                 "-cp",
