@@ -33,7 +33,7 @@ cdef extern from *:
       __uint128_t m = (__uint128_t)a * b;
       return (uint64_t)m ^ (uint64_t)(m >> 64);
     }
-    /* One multiplication per 16 bytes. A shorter tail is padded with zeros, and the length is
+    /* One multiplication per 16 bytes. A shorter rest is padded with zeros, and the length is
      * mixed into the seed so that padded keys differ. */
     static inline uint64_t kv_key_hash(const uint8_t *p, size_t n, uint64_t seed) {
       uint64_t h = seed ^ (n * 0x9E3779B97F4A7C15ull), a, b;

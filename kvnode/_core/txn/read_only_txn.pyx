@@ -6,7 +6,7 @@ which the gateway serves other clients. Garbage collection (GC) goes on meanwhil
 Protobuf puts the size of each nested response in front of it, so there are two passes. The first
 evaluates the compares, lists the operations of the chosen branches, and measures each Range. The
 second writes the response from front to back, so the caller can send each chunk and forget it.
-A *part* is one operation in that list, or the whole Txn.
+A *Txn part*, here part for short, is one operation in that list, or the whole Txn.
 
 Invariants:
 1. All steps read the same revision, so the response is the one that txn_executor.pyx would give.

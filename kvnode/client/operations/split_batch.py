@@ -1,6 +1,6 @@
 """Writes any number of pairs for `put_batch`, in bounded memory.
 
-The input is encoded in *parts*, each a PutBatch of its own. Parts that fit one request are joined.
+The input is encoded in parts, each a PutBatch of its own. Parts that fit one request are joined.
 Longer input is sent part by part, with several requests in flight.
 
 `write_pairs` runs in the caller's thread, because that is where the caller's iterator and progress

@@ -2,7 +2,7 @@
 
 A flush makes the database durable up to some index, so this member no longer needs the entries
 before it. Those could be removed, but any member that lags would then need a snapshot. Every member
-therefore keeps the log's tail, because it may become the leader. The leader keeps more for
+therefore keeps the Raft log's tail, because it may become the leader. The leader keeps more for
 followers that it knows to lag.
 
 For example, with a follower that lacks 200 MiB, the leader keeps those, and the others keep 64 MiB.

@@ -108,7 +108,7 @@ cdef class CallTransport:
     cdef int send_shared(
         self, CallHandle call, const uint8_t *head, size_t n, SharedBytes *tail
     ) except -1:
-        """Sends a message made of `head` and `tail`.
+        """Sends a message made of `head` and then the shared bytes (`tail`).
 
         `head` is copied, and `tail` is referenced until it is sent.
         """
