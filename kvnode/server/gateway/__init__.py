@@ -1,25 +1,26 @@
 """The gateway: the process that serves clients. Start with `gateway`, which runs the turns.
 
-Sockets mostly queue requests, and a turn then handles all of them together. Reads are served from
-the database, and writes go to consensus. docs/internals/clients.md follows a call through the code,
-and docs/reference/glossary.md explains turn, session, quarantine and the other general terms.
+Most requests are only queued when they are read from a socket. A turn then handles them together.
+Reads are served from the database, and writes go to consensus. docs/internals/clients.md follows a
+call through the code, and docs/reference/glossary.md explains turn, session, quarantine and the
+other general terms.
 
-The folders are layers, listed here from the bottom to the top. Each imports only earlier ones.
+Each folder imports only from those below it in this list.
 
-    context      the turns, deadlines, links to other processes, and views of database and cluster
-    admission    who sends a request, whether they may, and whether there is memory for it
-    grpc         gRPC over HTTP/2: connections, streams and calls
-    responses    the way of a response to its client, and the logs of slow and refused requests
+    ports        the listening sockets, and the wiring of each protocol to the folders below
+    native       the port of the native ZeroMQ protocol
+    http         the HTTP server, its pages, and JSON
+    handlers     what each RPC does
+    member       this member's status, and whether it serves; it creates the paths of requests
+    maintenance  long jobs: hashes, snapshots, and requests to defragment or change the members
+    auth         logins, passwords and tokens
     load         the load of each client, and rate limits
+    writes       writes, from their admission to their result
     reads        reads, from their admission to their response
     watches      the events of each watcher
     leases       keep-alives, and queries of leases
-    writes       writes, from their admission to their result
-    maintenance  long jobs on the whole database: compaction, hashes and snapshots
-    auth         logins, passwords and tokens
-    member       this member as its clients see it; it creates the parts that hold requests
-    handlers     what each RPC does
-    http         the HTTP server, its pages, and JSON
-    native       the port of the native ZeroMQ protocol
-    ports        the listening sockets, and the wiring of each protocol to the layers below
+    responses    sends each response to its client, and logs slow and refused requests
+    grpc         gRPC over HTTP/2: connections, streams and calls
+    admission    who sends a request, whether they may, and whether there is memory for it
+    context      the turns, deadlines, links to other processes, and views of database and cluster
 """

@@ -19,20 +19,20 @@ Permissions on keys are therefore checked where the request is executed: for rea
 leases in the read snapshot that serves them (`use_snapshot`), and for writes in the state machine.
 Both use the rules in `_core/auth/grants`.
 
-A user is a number below USER_UNRESOLVED, and USER_NOBODY (0) has not logged in. The higher numbers
+A request carries its user as a number. USER_NOBODY (0) means that the client has not logged in.
+Real users have the numbers between that and USER_UNRESOLVED. The numbers from USER_UNRESOLVED on
 stand for an unresolved user, a name that no user has (USER_UNKNOWN), an invalid token
 (USER_INVALID), and the node itself (USER_NODE). A request's `need` is the authorization that it
 requires (`Need` in base/codes).
 
-Python provides three callbacks:
+Python provides two callbacks (`attach`):
 - `user_of(token, name)` returns the user of a token, or of a verified certificate's common name;
   the other argument is b"". `Admission` caches the results until the users change.
 - `newest()` returns a reader whose snapshot includes all acknowledged writes, or an error code.
-- `on_change()` is called when users or roles have changed.
 
 Invariants:
-1. With authentication off, a message costs a load of AUTH_EPOCH and a flag test, and a read two
-   comparisons more.
+1. With authentication off, checking a message only loads AUTH_EPOCH and tests a flag. A read adds
+   two comparisons (`use_snapshot`).
 2. A request that fails a check is checked again after a read index (`CallInput.park`).
 3. A quarantined member cannot identify users. It reports its status to anyone and refuses the rest.
 4. No cached user or permission is older than a change that this member has acknowledged, through

@@ -8,9 +8,10 @@ it asks here for a decision: GO, WAIT or REFUSE.
 
 The obvious rule would be to refuse everything above a limit. But etcd serves large bursts, and its
 clients handle a refusal badly: a Go watch ends for good. So a large message waits for memory, and
-small calls pass it. Only a client that goes on asking is refused.
+small calls overtake it. A request is refused only as a last resort: if its client already holds too
+much (`for_request`), or the requests in execution do (`for_execution`).
 
-Waiting complicates things, because whoever waits may hold the memory that others wait for:
+Waiting could deadlock, because whoever waits may hold the memory that others wait for:
 
 - A client's waiting requests could take the memory that their own responses need. So an account
   counts requests and unread output separately, and each has its own limit.
@@ -18,7 +19,8 @@ Waiting complicates things, because whoever waits may hold the memory that other
   limit for all output, the unread events would block those calls. So each kind of output has its
   own threshold (`for_output`). Watches stop early, which leaves memory for reads and writes.
 - A thousand connections could each send half of a large put. The memory would be used up, and no
-  put could run. So under memory pressure, large requests take turns (`wait_if_congested`).
+  put could run. So under memory pressure, large requests queue up, and each is read to its end once
+  it is admitted (`wait_if_congested`).
 - Large responses wait while too much output is unsent (`admit_response`). Most are then sent in
   chunks. One that must be fully buffered gets all its memory at once (`admit_whole`), so that it
   never holds a part while it waits for the rest. A write can't wait once it has run, so it reserves
@@ -26,15 +28,17 @@ Waiting complicates things, because whoever waits may hold the memory that other
 - A client that has stalled may never free its memory. So whoever has waited long enough is admitted
   anyway, at a low rate (`admit_next`, `move_ceiling`).
 
-At the hard limit, clients above an equal share get no more output. The accounts can't see what
-libzmq and OpenSSL allocate. So `memory_monitor` measures the process, and sets `exhausted`.
+At the hard limit, a client gets no more output while its unread output exceeds an equal share of
+the memory. The accounts can't see what libzmq and OpenSSL allocate. So `memory_monitor` measures
+the process, and sets `exhausted`.
 
 docs/internals/memory.md has all rules, and config/memory_plan all thresholds. This module is not
 thread-safe.
 
 Invariants:
   1. `in_bytes` and `out_bytes` are 0 once a client is gone and its requests have ended.
-  2. A number is reused only when no RequestHandle can be charged to it any more (`refs`).
+  2. An account's number is reused only when no RequestHandle can be charged to it any more
+     (`refs`).
   3. NODE_ACCOUNT belongs to the node itself and has no limit.
   4. An admitted request or fully buffered response never waits for another client's memory.
 """

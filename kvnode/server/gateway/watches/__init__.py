@@ -11,6 +11,6 @@ The *hub* holds all watchers of a gateway. It queues no events, but reads them f
     other groups lag. etcd calls them synced and unsynced watchers.
   - An *event batch* has the events of consecutive revisions, which are read and then sent together.
   - A *lag tier* has the lagging groups at a similar distance from the head group.
-  - A *catch-up scan* reads a tier's revisions from its oldest cursor on, and takes along each group
-    that it reaches.
+  - A *catch-up scan* reads a tier's revisions from its oldest cursor on, and serves each group from
+    the moment that it reaches that group's cursor.
 """

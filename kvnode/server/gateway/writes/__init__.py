@@ -12,8 +12,8 @@ A write is *open* from its proposal to its response. A proposal is *sealed* once
 writes, and can be sent.
 
 A range operation in a write may keep the applier busy for seconds, so a node limits how many are
-open. The unit of that limit is the *scan*. Each such operation counts as one, and a large delete as
-several, by its share of the memory.
+open. The unit of that limit is the *scan*. Each such operation counts as one scan. Under a memory
+limit, a large delete counts as more, in proportion to the memory that it needs.
 
 See the glossary for session, deduplication window and write window, and _core/state for request
 group and sequence. docs/internals/write-waits.md lists every reason why a write waits.
