@@ -15,8 +15,8 @@ and snapshot backup. files/ names the kinds of file. These terms belong to this 
     IDs as its original, but its later revisions have other fingerprints.
   - A *sync point* is an archived revision with its fingerprint. A cluster that has other events at
     that revision has diverged from the archive.
-  - A *registered backup* is one whose name the cluster remembers. That tells a cluster from its
-    clone where fingerprints can't.
+  - A *registered backup* is one whose name the cluster remembers. A clone lacks the names
+    registered after it was made, so they distinguish the two even if fingerprints can't.
 """
 
 from kvnode.base.extras import need

@@ -4,18 +4,19 @@ With plenty of memory, there is nothing to decide. The processes themselves take
 (`fixed_bytes`), and each buffer has its usual size (`BufferSizes`).
 
 A small machine or a memory limit complicates that. Keeping the usual sizes would work until a burst
-fills the buffers, and the kernel then kills the node. Shrinking them in proportion to the whole
-memory would fail too, because the processes don't shrink. So the memory plan subtracts the fixed
+fills the buffers, and the kernel then kills the node. Halving the buffers for half the memory would
+fail too, because the processes need as much as before. So the memory plan subtracts the fixed
 amount first, and shrinks all buffers by the same factor, until they fit into the rest even if all
 are full at once.
 
 For example, the processes of a node with one gateway and without TLS take 80 MiB. A limit of 512
 MiB leaves 432 MiB for buffers that usually take 2,136 MiB, so each gets about a fifth of its size.
 
-Several gateways complicate it again. A request is served by one gateway, so each needs as much
-memory for its clients as a sole gateway. But multiplying the clients' part before shrinking would
-take memory from all other buffers. So that part grows only into memory that they leave free.
-Memtables may grow into some of what is still free after that (`table_growth_within`).
+Several gateways complicate it again. A request is served by one gateway, so each should have as
+much memory for its clients as a sole gateway. But if the plan counted that buffer once per gateway,
+all other buffers would shrink more. So it is counted once. Only memory that is left when every
+buffer has its usual size goes to the clients of further gateways. If some is left even then, the
+memtables may grow into half of it (`table_growth_within`).
 
 `GatewayBudget` turns one gateway's share into the thresholds at which its clients wait.
 """

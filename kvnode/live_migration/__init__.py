@@ -15,8 +15,8 @@ A *cutover attempt* begins when the coordinator raises the fence, which stops et
 with Go or Abort. After a Go, each migrator stops its etcd, and looks for a fence violation in its
 WAL. If there is none, it *releases* the replica: it moves it to where the waiting node opens it.
 
-A migrator's *stage* is how far it has come, as stored on its own disk. *Evidence* is the stages of
-other members, which the operator copies to one that has missed the decision.
+A migrator's *stage* is how far it has come, as stored on its own disk. If a member has missed the
+decision, the operator copies the other members' stages to it as *evidence*.
 
 Start with docs/internals/live-migration.md and live_migration/protocol. docs/reference/glossary.md
 defines the migrator, the cutover, the fence and a fence violation.

@@ -8,6 +8,7 @@ at it. Each version points to the one before it, so a read of an old revision fo
   clients see. The *sub revision* (`sub`) numbers the records of one main revision, from 0.
 - A large record is stored in several pieces, its *chunks*.
 - A record's *version depth* (`depth`) is its number among the versions of its key, modulo 64.
+  Unlike etcd's `version`, it continues across a delete.
 - A compaction only declares old revisions unreadable. Garbage collection (GC) deletes their records
   later, on each member at its own pace. The *GC horizon* (`StoreHeads.freed`, or `floor`) is the
   revision that it has reached. A read below the horizon may miss records.

@@ -2,7 +2,8 @@
 
 All other writes wait while the applier executes a request. So each request has a *budget*: the most
 work that it may cost. A request that exceeds it is refused before its first write. A *range pass*
-is one compare, read or delete of a range. The first three over each key don't count.
+is one compare, read or delete of a range. A request's first three range passes over each key are
+normally not charged to its budget.
 
 mvcc/__init__.py defines record and its related terms. The glossary has publish and guard.
 

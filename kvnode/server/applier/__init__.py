@@ -5,6 +5,7 @@ committed, and are applied by `state_writer`. They change a memtable, which a th
 to LMDB.
 
 Background work runs between batches of entries: garbage collection, or GC (`gc_job`), scrubbing
-(`scrub_job`), defragmentation (`defrag`) and `checksum_job`. The package `state` explains the
-backlogs by which writes wait for such work, and `storage` the scrub passes and verified databases.
+(`scrub_job`), defragmentation (`defrag`) and `checksum_job`. Writes wait if such work falls too far
+behind: the package `state` defines this backlog. `storage` defines scrub pass and verified
+database.
 """

@@ -19,11 +19,13 @@ So `levels` first rebuilds each layer as a tree with one level for each part of 
 both spellings look the same. `_Patch.apply` then walks the result and the layer together. Keys are
 made only after the last layer. Four cases need more than the RFC:
 
-  1. Null is also a value that an author may want to store. So it removes only if its document lands
-     on earlier data. In the first file, or in prod/web.yml if base/ has no web.yml, it is a value.
-  2. A key can have both a value and keys below it, which a name in JSON can't. Normally `db: off`
-     and `db/host: a` replace each other. Both stay if they already stand side by side, or if the
-     names are paths or URLs, such as /api and /api/users.
+  1. Null is also a value that an author may want to store. So a null removes a name only if an
+     earlier layer has data at its document's path. In the first file, or in prod/web.yml if base/
+     has no web.yml, it is a value.
+  2. A key can have both a value and keys below it, which a name in JSON can't. Normally a later
+     `db: off` replaces an earlier `db/host: a`, and the reverse. Both stay if the earlier layers
+     already have both a value at db and keys below it, or if the names are paths or URLs, such as
+     /api and /api/users.
   3. A layer can name a list's item. `sizes/0: 3` replaces only that item, and is an error if it
      leaves a gap, or if the list is stored as one value. But Spring's `sizes[0]: 3` begins a whole
      new list, so the earlier sizes[1] is dropped.

@@ -6,9 +6,9 @@ docs/internals/safeguards.md first, for the rules that all of them follow.
 A member is *healthy* if it can do its work, and does not merely respond (`member_health`).
 
 A *member incarnation* identifies one start of a data directory, by the count of its starts and a
-random number. A *stale copy* is a directory whose original has started since it was copied, so it
-may have forgotten votes and entries (`stale_copy_detector`). To *fence off* a directory is to
-record in it that all later starts must fail.
+random number. A *stale copy* is a copy of a data directory, made before the original's latest
+start. It may lack votes and entries that the original has stored (`stale_copy_detector`). To
+*fence off* a directory is to record in it that all later starts must fail.
 
 A corrupt member enters quarantine (`integrity`). While no leader can repair it, it is in *pending
 quarantine*: it refuses clients and sends no snapshots, but still replicates and votes.
