@@ -99,7 +99,7 @@ KINDS = {
     "archive": save_archive,
     "contexts": by_commands(f"kvnode context save prod {LOGIN}; kvnode context use prod"),
     "exec-cache": by_commands(f"kvnode exec --prefix={PREFIX} --cache=shop.cache {LOGIN} -- true"),
-    "export": by_commands(f"kvnode export --output=shop.jsonl --prefix= {LOGIN}"),
+    "export": by_commands(f"kvnode export --output=shop.jsonl {LOGIN}"),
     "load-test": by_commands(
         f"kvnode bench put range --rate=50 --duration=1s --rounds=2 --save=run.json {LOGIN}"
     ),

@@ -30,6 +30,7 @@ from tests.support.files.other_lmdb import convert_databases
 FROZEN = {
     "0.8": "d2101e5d80f06a7454dce8f83896c9e569d3e968b2d75fc75ecf164b756b5ade",
     "0.9": "7222e99a489e3e808d034a9cbe0165b599113e569224e9f51128d3a6d2cb8b0f",
+    "0.10": "fc01fe7d29d906ef676ce097c378825dcd3c33efd326a87fcbd06dfe1a39ceb0",
 }
 """The checksum of each release's folder. A line is added at the release, and never changes."""
 RESTORE_FLAGS = (
@@ -63,7 +64,7 @@ def test_each_release_has_its_files_and_none_has_changed() -> None:
     assert {folder.name: checksum_of(folder) for folder in SAVED.iterdir()} == FROZEN
 
 
-@pytest.mark.parametrize("saved", ["0.9"], indirect=True)
+@pytest.mark.parametrize("saved", ["0.9", "0.10"], indirect=True)
 def test_the_types_come_back(saved: Unpack) -> None:
     saved("snapshot")
     assert run(["snapshot", "restore", "snapshot.db", *RESTORE_FLAGS]) == 0
