@@ -24,7 +24,6 @@ cdef class Admission:
     cdef dict names  # users by the common name of their certificate
     cdef public object user_of
     cdef public object newest
-    cdef public object on_change
 
     cpdef int use_snapshot(self, RangeReader reader) except -1
     cdef int follow_epoch(self) except -1

@@ -17,7 +17,6 @@ class Admission:
     logins: dict[bytes, Login]
     user_of: Callable[[bytes, bytes], int] | None
     newest: Callable[[], RangeReader | int] | None
-    on_change: Callable[[], None] | None
     def __init__(self, counters: SharedCounters | None = None) -> None: ...
     def use_snapshot(self, reader: RangeReader | None) -> int: ...
     def attach(

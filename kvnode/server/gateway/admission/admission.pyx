@@ -137,8 +137,6 @@ cdef class Admission:
             self.auth_enabled = grants_on(&self.grants)
             self.logins = {}
             self.names = {}
-            if self.on_change is not None:
-                self.on_change()
         return 0
 
     cdef int follow_epoch(self) except -1:
