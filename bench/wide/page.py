@@ -27,7 +27,7 @@ CAUSES = {
     r"^(JSON|WebSocket): new watch": (
         "accepting a connection runs in Python, and OpenSSL's handshake is slower"
     ),
-    r"large put": "three processes copy the value, and new pages of the memtable cause faults",
+    r"large put": "three processes copy the value, and the memtable and its flush touch new pages",
     r": hash, ": "Hash also verifies each record's checksum",
     r"defragmentation": "a new process copies the database, while clients are served",
     r"(put|txn|swap|delete|revoke|purge|a watch|compaction|learner|a role|a user| on| off), 1 ": (
