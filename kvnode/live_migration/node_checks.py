@@ -27,7 +27,7 @@ from kvnode.etcd_files.data_directory import is_log_locked
 from kvnode.live_migration.directory import MigrationDirectory, Setup
 from kvnode.net.listening_sockets import bind_targets, new_socket, remedy
 from kvnode.net.members import Member
-from kvnode.net.tls.certificate_names import names_of
+from kvnode.net.tls.certificate_fields import names_of
 from kvnode.net.tls.certificates import PeerCertificates, certificates_in, load_used
 from kvnode.net.tls.contexts import reason_of
 from kvnode.net.tls.handshake import TlsHandshake

@@ -1,6 +1,6 @@
 """Reads the identity of the other side of a TLS connection from its certificate.
 
-A certificate is the dictionary that net/tls/certificate_names returns: {"subject": ...,
+A certificate is the dictionary that net/tls/certificate_fields returns: {"subject": ...,
 "subjectAltName": ...}, in the form of `ssl`'s getpeercert(). It is None if there is no certificate.
 """
 

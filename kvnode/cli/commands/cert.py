@@ -151,8 +151,8 @@ def _write(folder: CertificateFolder) -> None:
 
 
 def _describe(path: Path, der: bytes) -> str:
+    from kvnode.net.tls.certificate_fields import decode_certificate, names_of
     from kvnode.net.tls.certificate_folder import hosts_of
-    from kvnode.net.tls.certificate_names import decode_certificate, names_of
 
     try:
         names = [common_name(names_of(der)), *sorted(hosts_of(der))]

@@ -84,7 +84,7 @@ def user_name(token: str, certificate_path: str) -> str:
     try:
         import jwt
 
-        from kvnode.net.tls.certificate_names import decode_pem_certificates, names_of
+        from kvnode.net.tls.certificate_fields import decode_pem_certificates, names_of
     except ImportError:
         return ""
     with suppress(jwt.InvalidTokenError, OSError, ValueError):

@@ -33,7 +33,7 @@ from kvnode.base.files.atomic_file import atomic_file, sync_and_close
 from kvnode.base.files.file_types import exists, is_folder
 from kvnode.base.files.safe_paths import locate
 from kvnode.base.limits import CA_VALID_DAYS, CERTIFICATE_VALID_DAYS
-from kvnode.net.tls.certificate_names import names_of
+from kvnode.net.tls.certificate_fields import names_of
 from kvnode.net.tls.certificates import certificates_in
 from kvnode.net.tls.issuing import Authority, PrivateKey, encode_key, lifetime_of, new_key
 

@@ -34,7 +34,7 @@ from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.atomic_file import atomic_file, fsync_parents
 from kvnode.base.files.file_state import file_state
-from kvnode.net.tls.certificate_names import (
+from kvnode.net.tls.certificate_fields import (
     CertificateFields,
     decode_pem_certificates,
     decode_revocation_list,
@@ -417,7 +417,7 @@ def _vouches_for(trusted: CertificateFields, authority: CertificateFields) -> bo
     load = x509.load_der_x509_certificate
     try:
         load(authority.der).verify_directly_issued_by(load(trusted.der))
-    except (InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError, x509.InvalidVersion):
+    except InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError, x509.InvalidVersion:
         return False
     return True
 

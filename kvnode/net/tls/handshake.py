@@ -23,7 +23,7 @@ from kvnode.base.connections.peer_certificate import Certificate
 from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
 from kvnode.net.listening_sockets import peek
-from kvnode.net.tls.certificate_names import CertificateFields, decode_certificate, names_of
+from kvnode.net.tls.certificate_fields import CertificateFields, decode_certificate, names_of
 from kvnode.net.tls.contexts import ServerContext, reason_of
 from kvnode.net.tls.tls_transport import RECORD_BYTES
 

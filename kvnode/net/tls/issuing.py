@@ -82,7 +82,7 @@ class Authority:
             self._key.public_key().verify(
                 certificate.signature, certificate.tbs_certificate_bytes, ec.ECDSA(hashes.SHA256())
             )
-        except (InvalidSignature, ValueError, x509.InvalidVersion):
+        except InvalidSignature, ValueError, x509.InvalidVersion:
             return False
         return certificate.issuer == self.name
 

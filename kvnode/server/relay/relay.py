@@ -52,7 +52,7 @@ from kvnode.net.peers.peer_endpoints import (
     router_path,
 )
 from kvnode.net.resolver import DnsAnswer, Resolver, addresses_of, is_address, names_of
-from kvnode.net.tls.certificate_names import CertificateFields
+from kvnode.net.tls.certificate_fields import CertificateFields
 from kvnode.net.tls.certificates import PeerCertificates, SeparationWarning, wait_for
 from kvnode.net.tls.contexts import reason_of
 from kvnode.net.tls.handshake import (

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from kvnode import Client
 from kvnode.base.errors import ConfigError
 from kvnode.cli.main import run
-from kvnode.client.reads.readable_keys import user_name
+from kvnode.client.browsing.readable_keys import user_name
 from kvnode.net.tls.certificates import PeerCertificates, certificates_in
 from kvnode.net.tls.handshake import CertificateError, TlsHandshake
 from kvnode.server.gateway.auth.jwt_tokens import JwtKeys

@@ -25,7 +25,7 @@ from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.file_state import file_state
 from kvnode.base.text.durations import parse_duration
-from kvnode.net.tls.certificate_names import PEM_BLOCK, decode_certificate
+from kvnode.net.tls.certificate_fields import PEM_BLOCK, decode_certificate
 from kvnode.server.gateway.admission.admission import Admission, Login
 from kvnode.server.gateway.auth.stored_users import StoredUsers
 

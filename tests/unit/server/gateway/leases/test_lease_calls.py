@@ -11,7 +11,7 @@ from kvnode.server.gateway.leases.lease_calls import METHODS, LeaseCalls
 from tests.ext.local_calls import LocalCalls
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import LeaseGrant, Put
-from tests.unit.core.gateway.lease_users import AL, EMPTY, FORBIDDEN, Leases
+from tests.unit.server.gateway.leases.lease_users import AL, EMPTY, FORBIDDEN, Leases
 
 KEEP_ALIVE = next(number for path, number, _ in METHODS if path.endswith(b"KeepAlive"))
 REQUEST = pb.LeaseKeepAliveRequest(ID=7).SerializeToString()

@@ -8,7 +8,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from kvnode.base.connections.peer_certificate import common_name
-from kvnode.net.tls.certificate_names import decode_certificate, decode_revocation_list, names_of
+from kvnode.net.tls.certificate_fields import decode_certificate, decode_revocation_list, names_of
 from tests.support.servers.authority import Authority
 
 
