@@ -16,8 +16,6 @@ Invariant: a malformed `Note` is ignored. Any client of etcd may have sent it, a
 stop every migrator at that entry, also after a restart.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from dataclasses import asdict, dataclass, fields
@@ -142,7 +140,7 @@ def _maybe_note(text: bytes) -> Note | None:
     with suppress(ValueError, TypeError, KeyError, RecursionError):
         version, name, values = json.loads(text)
         note: Note = _NOTES[name](**values)
-        has_types = all(type(values[field.name]).__name__ == field.type for field in fields(note))
+        has_types = all(type(values[field.name]) is field.type for field in fields(note))
         if version == VERSION and has_types:
             return note
     return None
