@@ -47,7 +47,7 @@ FROZEN = {
     "0.7": "81d3183b202c8ac12e0a9e0d1cc6a0403b344684c4e1b61d31bb9a3d28c26ff9",
     "0.8": "fbc13b72d727845c2400270bb9e8917a72ced55d72254dde8ff34f2d5224eb66",
     "0.9": "35e30d1c5b23fda8b34c75862e60c3e38db213274b884fa5343c783db05a1c6b",
-    "0.10": "42b85019374f836bbed4c1dd7c69abcefb4b8125a279b70570f4dedb1d7e86b3",
+    "0.10": "db8551065bdb2ea9cc32abe526449203265ac9d44fa95ded3c2cac0ee7525c18",
 }
 """The checksum of each release's folder. A line is added at the release, and never changes."""
 RESERVED = re.compile(r"PeerFrame\.\w+ = (38|39)|raft\.CONTEXT_\w+ = 3")

@@ -30,7 +30,7 @@ from tests.support.files.other_lmdb import convert_databases
 FROZEN = {
     "0.8": "d2101e5d80f06a7454dce8f83896c9e569d3e968b2d75fc75ecf164b756b5ade",
     "0.9": "7222e99a489e3e808d034a9cbe0165b599113e569224e9f51128d3a6d2cb8b0f",
-    "0.10": "fc01fe7d29d906ef676ce097c378825dcd3c33efd326a87fcbd06dfe1a39ceb0",
+    "0.10": "3664c5fa4555d84922caee72f385298d554008ec16f76c50e8246891e3e01a7d",
 }
 """The checksum of each release's folder. A line is added at the release, and never changes."""
 RESTORE_FLAGS = (

@@ -101,7 +101,7 @@ def write_plan(
     with private_file(path) as raw, GzipFile("", "wb", compresslevel=1, fileobj=raw) as file:
         file.write(b"kvnode plan %d\n" % VERSION)
         for line in lines:
-            file.write(msgspec.json.encode(line) + b"\n")
+            file.write(msgspec.json.encode(line, order="deterministic") + b"\n")
 
 
 def read_plan(path: PathName) -> tuple[Target, ReviewedState, dict[str, Any]]:
