@@ -20,6 +20,12 @@ QUOTED = re.compile(r"`([a-z][a-z_0-9]*)(?:\.\w+)*`")
 NOT_MODULES = {
     "api/v3rpc",
     "api/v3rpc/key",
+    "member/identity",
+    "member/reserve",
+    "member/snap",
+    "member/snap/db",
+    "member/state",
+    "member/wal",
     "server/etcdserver/txn/range",
     "server/storage/mvcc",
     "state/outgoing",

@@ -13,6 +13,7 @@ propose 1 text [text ...]      propose one entry per text
 change 1 +2                    add a voter; ~ adds a learner, - removes, ^ promotes, = updates
 read 1 name                    request a read index
 transfer 1 2                   ask member 1 to transfer leadership to 2
+request-transfer 2             make the follower 2 ask its leader for a transfer
 ready 1                        take one Ready, send its messages and queue its write
 persist 1 [count]              complete the oldest writes
 apply 1                        apply the oldest committed span or snapshot
@@ -142,9 +143,7 @@ def format_message(message: Message) -> str:
         text += f" snapshot {format_snapshot(message.snapshot)}"
     if message.entries:
         text += "".join(f' "{entry.data.decode()}"' for entry in message.entries)
-    if MESSAGE_NAMES[message.type] == "transfer-leader":
-        text += f" to {message.context}"
-    elif message.context == 1 and MESSAGE_NAMES[message.type] == "vote":
+    if message.context == 1 and MESSAGE_NAMES[message.type] == "vote":
         text += " transfer"
     return text
 
@@ -274,6 +273,9 @@ class Script(Cluster):
 
     def do_transfer(self, member: str, to: str) -> None:
         self.of(member).node.transfer_leadership(MemberID(int(to)))
+
+    def do_request_transfer(self, member: str) -> None:
+        self.of(member).node.request_transfer()
 
     def do_ready(self, member: str) -> None:
         if not self.take_ready(self.of(member)):

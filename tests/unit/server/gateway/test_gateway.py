@@ -211,7 +211,7 @@ def test_the_probes_learn_each_reason_why_a_member_is_not_ready(
     gateway: Gateway, store: MemStore
 ) -> None:
     assert gateway.ports is not None
-    why_not_ready = gateway.ports.http.why_not_ready
+    why_not_ready = gateway.ports.http.site.why_not_ready
     assert "opening its database" in why_not_ready()
     gateway.cluster.on_leader(Leader(0, 1))
     assert "waits for a quorum" in why_not_ready()
