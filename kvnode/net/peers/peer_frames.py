@@ -37,6 +37,7 @@ Payloads:
 import struct
 from collections.abc import Mapping
 from enum import IntEnum, unique
+from itertools import starmap
 from typing import NamedTuple
 
 from kvnode.base.errors import DecodeError
@@ -232,7 +233,7 @@ class HashReport(NamedTuple):
 
     def encode(self) -> bytes:
         """Encodes u8 `quarantined`, u64 `applied`, then u64 (index, state hash) pairs."""
-        rows = (_HASH_ROW.pack(*row) for row in self.hashes.items())
+        rows = starmap(_HASH_ROW.pack, self.hashes.items())
         return _REPORT.pack(self.quarantined, self.applied) + b"".join(rows)
 
     @classmethod
