@@ -550,7 +550,7 @@ cdef class NativeRequests:
         )
         ref.arrived_us = self.conns.now_us
         ref.kind = item.kind
-        # A stream runs as a local gRPC call, so http2/call_input applies the rate limit to it.
+        # A stream runs as a local gRPC call, so grpc/call_input applies the rate limit to it.
         if is_stream(item.kind) or self.conns.accounts.load.try_start(
             &conn.account.client, conn.user, item.kind, kv_slice(p, item.size)
         ):
