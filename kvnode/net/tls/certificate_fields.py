@@ -27,7 +27,7 @@ IP_ADDRESS = b"\x87"
 ENCODINGS = {b"\x14": "latin-1", b"\x1c": "utf-32-be", b"\x1e": "utf-16-be"}
 """The string types that are not UTF-8, by tag."""
 PEM_BLOCK = re.compile(
-    rb"-----BEGIN ([^\n]*?)-----\s*+(?:[^\n:]*:[^\n]*\n)*+(.*?)-----END ", re.DOTALL
+    rb"-----BEGIN ([^\n]*?)-----\s*+(?:[^\n:]*:[^\n]*\n)*+([A-Za-z0-9+/=\s]*+)-----END \1-----"
 )
 """Matches a block's label, and its body without header lines such as `Comment: x`."""
 
@@ -102,8 +102,14 @@ class _Signed:
 
 
 def pem_blocks(data: bytes, *labels: bytes) -> list[bytes]:
-    """Returns the DER of each block in a PEM file that has one of these labels."""
-    return [b64decode(body) for label, body in PEM_BLOCK.findall(data) if label in labels]
+    """Returns the DER of each block in a PEM file that has one of these labels.
+
+    A broken one is an error. To skip it could admit the certificates that it revokes.
+    """
+    blocks = [b64decode(body) for label, body in PEM_BLOCK.findall(data) if label in labels]
+    if len(blocks) != sum(data.count(b"-----BEGIN %s-----" % label) for label in labels):
+        raise ValueError("a PEM block is cut off, corrupt or commented out")
+    return blocks
 
 
 @lru_cache(maxsize=CACHED_CERTIFICATES)

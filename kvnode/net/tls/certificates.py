@@ -174,8 +174,10 @@ class Certificates:
             lists = [decode_revocation_list(der) for der in pem_blocks(data, b"X509 CRL") or [data]]
         except OSError as error:
             raise ConfigError(f"{flag} {path}: {error.strerror}") from None
-        except ValueError:
-            raise ConfigError(f"{flag} {path}: not a revocation list in DER or PEM") from None
+        except ValueError as error:
+            raise ConfigError(
+                f"{flag} {path}: not a revocation list in DER or PEM ({error})"
+            ) from None
         revoked: dict[bytes, set[int]] = {}
         for issuer, serials in lists:
             revoked.setdefault(issuer, set()).update(serials)

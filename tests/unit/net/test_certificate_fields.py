@@ -8,7 +8,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from kvnode.base.connections.peer_certificate import common_name
-from kvnode.net.tls.certificate_fields import decode_certificate, decode_revocation_list, names_of
+from kvnode.net.tls.certificate_fields import (
+    decode_certificate,
+    decode_revocation_list,
+    names_of,
+    pem_blocks,
+)
 from tests.support.servers.authority import Authority
 
 
@@ -63,3 +68,37 @@ def test_malformed_input_raises_only_value_error(tmp_path: Path) -> None:
             for byte in (b"\x00", b"0", b"9", b"\xff"):
                 with suppress(ValueError):
                     decode(data[:at] + byte + data[at + 1 :])
+
+
+BLOCK = b"-----BEGIN X509 CRL-----\nYWJj\n-----END X509 CRL-----\n"
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        b"",
+        b"\xef\xbb\xbf",
+        b"# no -----BEGIN CERTIFICATE----- blocks here\n",
+        b"-----BEGIN CERTIFICATE-----\nYWJj\n",
+        b"-----BEGIN CERTIFICATE-----\nYWJj\n-----END CERTIFICATE-----",
+    ],
+)
+@pytest.mark.parametrize("line_end", [b"\n", b"\r\n"])
+def test_other_text_hides_no_block(before, line_end):
+    data = (before + BLOCK.rstrip() + BLOCK).replace(b"\n", line_end)
+    assert pem_blocks(data, b"X509 CRL") == [b"abc", b"abc"]
+
+
+@pytest.mark.parametrize(
+    "broken",
+    [
+        BLOCK[:27],
+        BLOCK.replace(b"END X509 CRL", b"END CERTIFICATE"),
+        BLOCK.replace(b"YWJj", b"YW*Jj"),
+        b"".join(b"#" + line for line in BLOCK.splitlines(keepends=True)),
+    ],
+)
+def test_a_broken_block_is_refused_beside_a_good_one(broken):
+    for data in broken + BLOCK, BLOCK + broken:
+        with pytest.raises(ValueError, match="cut off, corrupt or commented out"):
+            pem_blocks(data, b"X509 CRL")
