@@ -10,10 +10,19 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Coroutine,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import suppress
 from functools import cache, partial, wraps
 from inspect import get_annotations, signature
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, Self
 
 from kvnode.base.errors import CallerError
 from kvnode.base.progress import Progress, no_progress
@@ -22,21 +31,13 @@ from kvnode.client.async_client import TIMEOUT_SECONDS, AsyncClient
 from kvnode.client.concurrency.forks import current_process
 from kvnode.client.concurrency.loop_thread import BackgroundLoop
 from kvnode.client.concurrency.threads import in_thread
+from kvnode.client.messages import Data
 from kvnode.client.operations.split_batch import write_pairs
+from kvnode.client.results import BatchResult
 from kvnode.client.shared_docstrings import same_help
 
 if TYPE_CHECKING:
-    from collections.abc import (
-        AsyncIterator,
-        Callable,
-        Coroutine,
-        Iterable,
-        Iterator,
-        Mapping,
-        Sequence,
-    )
     from os import PathLike
-    from typing import Any, Concatenate, NoReturn, Self
 
     from kvnode.base.text.times import When
     from kvnode.client.blocking import (
@@ -49,9 +50,7 @@ if TYPE_CHECKING:
         Watch,
     )
     from kvnode.client.credentials import Credentials, Token
-    from kvnode.client.messages import Data
     from kvnode.client.recipes.health_checks import Probe
-    from kvnode.client.results import BatchResult
 
 
 @cache

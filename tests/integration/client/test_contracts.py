@@ -207,5 +207,6 @@ def test_a_mock_of_the_client_has_blocking_methods() -> None:
     assert isinstance(Mock(spec=AsyncClient).get, AsyncMock)
     assert inspect.signature(Client.get) == inspect.signature(AsyncClient.get)
     assert typing.get_type_hints(Client.get) == typing.get_type_hints(AsyncClient.get)
+    assert typing.get_type_hints(Client.put_batch) == typing.get_type_hints(AsyncClient.put_batch)
     for name, method in vars(Client).items():  # as unittest.mock does since Python 3.13
         assert not inspect.iscoroutinefunction(inspect.unwrap(method)), name
