@@ -97,11 +97,13 @@ def write_plan(
         has_skipped=target.has_skipped,
         options=json.dumps(options),
     )
-    lines = chain([head], map(_Page, review.keys.pages()))
+    # This sorts the outline's sets, so that the same plan always has the same bytes.
+    sorted_head = msgspec.to_builtins(head, str_keys=True, order="deterministic")
+    lines = chain([sorted_head], map(_Page, review.keys.pages()))
     with private_file(path) as raw, GzipFile("", "wb", compresslevel=1, fileobj=raw) as file:
         file.write(b"kvnode plan %d\n" % VERSION)
         for line in lines:
-            file.write(msgspec.json.encode(line, order="deterministic") + b"\n")
+            file.write(msgspec.json.encode(line) + b"\n")
 
 
 def read_plan(path: PathName) -> tuple[Target, ReviewedState, dict[str, Any]]:
