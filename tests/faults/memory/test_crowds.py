@@ -114,6 +114,12 @@ def test_a_crowd_of_writes_with_large_responses(tmp_path: Path, protocol: str, n
     check_crowd(tmp_path, CLIENTS_BYTES_DEFAULT, plans)
 
 
+@pytest.mark.slow(seconds=10)
+def test_writes_wait_for_json_responses_that_are_still_being_sent(tmp_path: Path) -> None:
+    plans = [Plan("json", [request_of("txn with list", 7 * MB)])] * 30
+    check_crowd(tmp_path, 64 * MIB, plans)
+
+
 @pytest.mark.slow(seconds=20)
 def test_a_crowd_of_python_clients(tmp_path: Path) -> None:
     request = request_of("list", 50 * MB)

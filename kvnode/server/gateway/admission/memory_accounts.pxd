@@ -152,7 +152,7 @@ cdef class MemoryAccounts:
     cdef readonly int64_t in_bytes
     cdef readonly int64_t out_bytes  # not counting shared bytes
     cdef readonly int64_t shared_bytes  # counted once for each recipient
-    cdef int64_t buffered_bytes  # the part of in_bytes that is in libraries, such as transports
+    cdef int64_t buffered_bytes  # the part of in_bytes that counts as unsent responses
     cdef readonly uint32_t clients
     cdef uint64_t turn  # the number of the current turn
     cdef readonly int64_t fixed_bytes  # the cost of the open connections themselves
@@ -286,13 +286,15 @@ cdef class AccountHolder:
     cdef uint64_t opened_ns
     cdef int64_t fixed  # bytes that the idle connection costs; 0 if it does not count as one
     cdef int64_t added  # bytes charged through `add`, which `close` refunds
-    cdef int64_t buffered  # the part of `added` that a library holds
+    cdef int64_t unsent  # the part of `added` that counts as unsent responses
+    cdef int64_t buffered  # the part of `unsent` that a library holds
     cdef bint admitted  # it may finish its message despite congestion
     cdef int64_t message_bytes  # of the message for which it waits, or was admitted
 
     cdef bint give_way(self) except -1
     cdef void on_admitted(self) noexcept
     cpdef void add(self, int64_t n) noexcept
+    cpdef void add_unsent(self, int64_t n) noexcept
     cpdef void set_buffered(self, int64_t n) noexcept
     cpdef bint wait_if_congested(self, resume, int64_t size=*) except -1
     cpdef int message_done(self) except -1

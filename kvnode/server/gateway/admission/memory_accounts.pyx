@@ -226,7 +226,7 @@ cdef class MemoryAccounts:
         assert out_bytes == self.out_bytes + self.shared_bytes
         assert self.clients == len(held) == len(self.holders)
         assert self.fixed_bytes == sum([holder.fixed for holder in self.holders])
-        assert self.buffered_bytes == sum([holder.buffered for holder in self.holders])
+        assert self.buffered_bytes == sum([holder.unsent for holder in self.holders])
         assert self.upload_bytes == sum(
             [holder.message_bytes for holder in self.holders if holder.admitted]
         )
@@ -784,12 +784,17 @@ cdef class AccountHolder:
             self.added += n
             self.accounts.count_in(self.account, n)
 
+    cpdef void add_unsent(self, int64_t n) noexcept:
+        """Like `add`, for output. Large responses of all clients wait until that is sent."""
+        if self.account != NULL:
+            self.add(n)
+            self.unsent += n
+            self.accounts.count_buffered(n)
+
     cpdef void set_buffered(self, int64_t n) noexcept:
         """Replaces the estimate of the bytes that a library buffers for it."""
-        if self.account != NULL:
-            self.add(n - self.buffered)
-            self.accounts.count_buffered(n - self.buffered)
-            self.buffered = n
+        self.add_unsent(n - self.buffered)
+        self.buffered = n
 
     cpdef bint wait_if_congested(self, resume, int64_t size=UNKNOWN_MESSAGE_BYTES) except -1:
         """Returns whether the rest of a message of `size` bytes must wait. `resume()` then follows.
@@ -821,7 +826,7 @@ cdef class AccountHolder:
         if self.account == NULL:
             return 0
         resume = self.accounts.unpause(self)
-        self.set_buffered(0)
+        self.add_unsent(-self.unsent)
         self.add(-self.added)
         self.accounts.remove_holder(self)
         self.account = NULL

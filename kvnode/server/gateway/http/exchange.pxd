@@ -19,6 +19,7 @@ cdef class Exchange:
     cdef public bint is_body_taken, awaits_continue, is_half_closed, is_gone
     cdef object _added_headers, _steps, _reader
     cdef Py_ssize_t _charged_bytes
+    cdef Py_ssize_t _unsent_bytes
     cdef bint _is_running
 
     cpdef bytes take(self)
@@ -29,6 +30,7 @@ cdef class Exchange:
     cpdef end(self)
     cpdef respond(self, HttpResponse response)
     cpdef charge(self, Py_ssize_t size)
+    cpdef charge_response(self, Py_ssize_t size)
     cpdef run(self, app)
     cpdef on_input(self)
     cdef _resume(self)

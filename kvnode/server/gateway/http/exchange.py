@@ -108,6 +108,7 @@ class Exchange:
         self.is_gone = False
         self._added_headers: Headers = ()
         self._charged_bytes = 0
+        self._unsent_bytes = 0
         self._steps: Steps[None] | None = None
         self._reader: Callable[[], None] | None = None
         self._is_running = False
@@ -168,6 +169,11 @@ class Exchange:
         self._charged_bytes += size
         self.holder.add(size)
 
+    def charge_response(self, size: int) -> None:
+        """The same for a response. Large responses of all clients wait until it is refunded."""
+        self._unsent_bytes += size
+        self.holder.add_unsent(size)
+
     def wait_at_most(self, seconds: float) -> Steps[None]:
         """Wait for the next event, or until the time has passed."""
         timer = asyncio.get_running_loop().call_later(seconds, self.wake)
@@ -223,6 +229,7 @@ class Exchange:
         if not is_waiting:
             self._steps = self._reader = None  # they refer back, and a cycle would delay freeing
             self.holder.add(-self._charged_bytes)
+            self.holder.add_unsent(-self._unsent_bytes)
             self.holder.message_done()
             self._on_served()
 

@@ -121,7 +121,7 @@ class JsonCall:
     def reset(self) -> Steps[None]:
         """Close the call, so that another can be opened. That gets the rest of the timeout."""
         self.close()
-        self.exchange.charge(-COPIES * self.received_bytes)
+        self.exchange.charge_response(-COPIES * self.received_bytes)
         self.received_bytes = 0
         self.status = None
         self.is_paused = False
@@ -132,7 +132,7 @@ class JsonCall:
     def _on_message(self, message: bytes) -> None:
         self.responses.append(message)
         self.queued_bytes += len(message)
-        self.exchange.charge(COPIES * len(message))
+        self.exchange.charge_response(COPIES * len(message))
         is_full = self.queued_bytes > limits.HTTP_QUEUE_BYTES
         if not self.is_stream or (self.call and self.call.is_finished and not is_full):
             return  # its status follows at once, and both then share a packet
@@ -202,7 +202,7 @@ class JsonCall:
         may_block: the call may wait for ever, so it is cancelled if the client half-closes.
         """
         exchange = self.exchange
-        exchange.charge(-COPIES * self.received_bytes)
+        exchange.charge_response(-COPIES * self.received_bytes)
         self.received_bytes = 0
         if self.is_paused and self.call and self.queued_bytes <= limits.HTTP_QUEUE_BYTES // 2:
             self.is_paused = False
