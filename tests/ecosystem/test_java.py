@@ -10,4 +10,4 @@ from tests.ecosystem.targets import Target
 
 def test_jetcd(server: Target) -> None:
     command = cast(Sequence[str], need(programs.java, "java", "Suite"))
-    run("java jetcd 0.8.8", server.name, [*command, server.urls], cases_min=17)
+    run("java jetcd 0.8.7", server.name, [*command, server.urls], cases_min=17)

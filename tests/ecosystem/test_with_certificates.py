@@ -59,4 +59,4 @@ def test_python(secure: Target) -> None:
 
 def test_jetcd(secure: Target) -> None:
     command = cast(Sequence[str], need(programs.java, "java", "Suite"))
-    run("java jetcd 0.8.8", secure.name, [*command, secure.urls], cases_min=17)
+    run("java jetcd 0.8.7", secure.name, [*command, secure.urls], cases_min=17)

@@ -13,7 +13,8 @@
     <dependency>
       <groupId>io.etcd</groupId>
       <artifactId>jetcd-core</artifactId>
-      <version>0.8.8</version>
+      <!-- 0.8.8 needs vertx-grpc 4.5.32, which Maven does not find. With 4.5.31, its Netty is too old. -->
+      <version>0.8.7</version>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>
