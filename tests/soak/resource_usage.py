@@ -24,10 +24,6 @@ ALLOWED = {
     "file KiB": (1.25, 2048),
 }
 """The factor and the amount by which each level may rise."""
-THREAD_KIB = 3072
-"""The private memory that one more thread may add to a gateway. A pool may start it late in the
-run. It takes the arena in which malloc keeps the last snapshot's buffers, so the next gets another.
-"""
 NOT_JUDGED = ("archive", "kube-apiserver")  # one keeps all history, and the other isn't ours
 KILLED_OFTEN = ("n1 ", "n2 ")
 """The processes of these members live for about a minute. Their levels show how far they have
@@ -99,19 +95,13 @@ def judge(samples: Sequence[Line]) -> tuple[list[str], list[str]]:
         if heading != (heading := [*kinds]):
             table.append(" " * 15 + "".join(f"{kind:>{width(kind)}}" for kind in kinds))
         table.append(f"{name:15}")
-        medians_of = {
-            kind: [statistics.median_low(part or [0]) for part in parts]
-            for kind, parts in kinds.items()
-        }
-        for kind, medians in medians_of.items():
+        for kind, parts in kinds.items():
+            medians = [statistics.median_low(part or [0]) for part in parts]
             table[-1] += f"{' '.join(map(str, medians)):>{width(kind)}}"
             factor, amount = ALLOWED[kind]
             warm = medians[1]
             if name.startswith(KILLED_OFTEN):
                 warm = peak(samples, kind, role=name.split()[1], until=seconds / 2)
-            if kind == "private KiB" and "gateway" in name:
-                threads = medians_of["threads"]
-                amount += THREAD_KIB * max(0, threads[3] - threads[1])
             if is_judged and name not in NOT_JUDGED and medians[3] > warm * factor + amount:
                 rising.append(f"{name} does not level off: {kind} {medians}")
     return table, rising

@@ -61,13 +61,9 @@ def test_a_short_soak_passes_and_forged_evidence_does_not(tmp_path: Path) -> Non
         assert any(text.startswith(expected) for text in violations(forged)), expected
 
 
-def samples(name: str, level: Callable[[int], int], new_thread_at: int = 0) -> list[Line]:
+def samples(name: str, level: Callable[[int], int]) -> list[Line]:
     return [
-        {
-            "seconds": second,
-            "name": name,
-            "levels": {"private KiB": level(second), "threads": 5 if second < new_thread_at else 6},
-        }
+        {"seconds": second, "name": name, "levels": {"private KiB": level(second)}}
         for second in range(0, 3600, 10)
     ]
 
@@ -85,14 +81,8 @@ def test_a_leak_is_found_and_warming_up_is_not() -> None:
         return 30_000 + 20 * min(second, 900) + 20 * (second % 100)
 
     assert rising(samples("n0 applier", lambda second: 30_000 + 2 * second))
-    assert not rising(samples("n0 applier", warming_up))
-
-
-def test_a_new_thread_excuses_one_step_of_a_gateway() -> None:
-    assert not rising(samples("n0 gateway-0", one_step, new_thread_at=2500))
     assert rising(samples("n0 gateway-0", one_step))
-    assert rising(samples("n0 gateway-0", lambda second: one_step(second) + 2 * second, 2500))
-    assert rising(samples("kvnode backup", one_step, new_thread_at=2500))
+    assert not rising(samples("n0 applier", warming_up))
 
 
 def test_a_killed_member_may_warm_up_as_far_as_the_others() -> None:

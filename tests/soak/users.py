@@ -267,8 +267,7 @@ class Defragmenter(User):
 class SnapshotReader(User):
     """Downloads snapshots from the member that is never killed, through all of its gateways.
 
-    A gateway can grow by some MiB with its first snapshots, which malloc can't all return.
-    The archiver alone uses one connection for minutes, and may reach a gateway only after warm-up.
+    The archiver alone uses one connection for minutes, and may never reach some of them.
     """
 
     pause_seconds = 30.0

@@ -13,10 +13,9 @@ _is_glibc = hasattr(_libc, "malloc_trim")
 
 
 def limit_spare(spare_bytes: int) -> None:
-    """Lets each arena keep at most this much free memory at its end. The most is 64 MiB.
+    """Lets an arena keep at most this much free memory at its end. The most is 64 MiB.
 
-    By default, malloc raises its limits whenever a large buffer is freed. The arena of a thread
-    then keeps up to 64 MiB, even after `trim`.
+    By default, malloc starts with low limits, and raises them whenever a large buffer is freed.
     """
     if _is_glibc:
         spare_bytes = min(spare_bytes, 64 << 20)
@@ -25,9 +24,9 @@ def limit_spare(spare_bytes: int) -> None:
 
 
 def share_one_arena() -> None:
-    """Lets all later threads allocate from the main arena.
+    """Lets all threads allocate from the main arena, also after a fork. Call it before any starts.
 
-    By default, each thread gets an arena, which outlives it and keeps free memory.
+    By default, each thread gets an arena, which outlives it. `trim` can't free the end of those.
     """
     if _is_glibc:
         _libc.mallopt(_M_ARENA_MAX, 1)

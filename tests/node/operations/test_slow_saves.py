@@ -21,6 +21,7 @@ from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.maintenance.snapshot_exports import EXPORTS_MAX
 from tests.faults.disk.disk_faults import fill, small_disk, why_not
 from tests.node.readers import pinning
+from tests.soak.resource_usage import of_process
 from tests.support.clients import h2_client
 from tests.support.servers.catch_up import fill as fill_log
 from tests.support.servers.catch_up import generation, short_log_cluster
@@ -402,3 +403,17 @@ def test_the_gateway_shrinks_after_a_snapshot(tmp_path: Path, is_finished: bool)
         else:
             download.close()
         wait_until(lambda: bytes_below_peak() > 2 * MIB, "the gateway shrinks")
+
+
+@SLOW
+def test_concurrent_snapshots_leave_no_memory_behind(tmp_path: Path) -> None:
+    """Each export has a thread. If that had an arena of malloc, the arena would keep its chunks."""
+    with loaded(tmp_path, NO_SPOOL) as (node, _):
+        before = of_process(gateway(node))["private KiB"]
+        for download in [Save(node) for _ in range(EXPORTS_MAX)]:
+            download.finish(tmp_path / "snapshot")
+
+        def growth_kib() -> int:
+            return of_process(gateway(node))["private KiB"] - before
+
+        wait_until(lambda: growth_kib() < 4096, "the gateway returns the chunks' memory")

@@ -30,7 +30,7 @@ GIVE_UP_SECONDS = 10.0  # if evictions have not helped by then, the memory is no
 
 
 class ProcessMemory:
-    """The anonymous memory of this process. Each of malloc's arenas keeps `spare` free bytes."""
+    """The anonymous memory of this process. malloc may keep `spare` free bytes."""
 
     def __init__(self, spare: int) -> None:
         self.statm = os.open("/proc/self/statm", os.O_RDONLY)
