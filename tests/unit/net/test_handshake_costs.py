@@ -11,7 +11,8 @@ from typing import Any
 
 import pytest
 import uvloop
-from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from cryptography.hazmat.primitives.hashes import SHA256
 
 from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
@@ -39,6 +40,13 @@ def huge_exponent() -> Any:
     return rsa.RSAPrivateNumbers(p, q, d, d, d, usual.iqmp, public).private_key()
 
 
+def seconds_to_verify(key: Any) -> float:
+    signature = key.sign(b"", padding.PKCS1v15(), SHA256())
+    started = time.thread_time()
+    key.public_key().verify(signature, b"", padding.PKCS1v15(), SHA256())
+    return time.thread_time() - started
+
+
 def test_a_chain_of_cas_with_one_name_and_a_huge_exponent_is_cheap(tmp_path: Path) -> None:
     ca, key = Authority(tmp_path), huge_exponent()
     forged = [
@@ -48,10 +56,11 @@ def test_a_chain_of_cas_with_one_name_and_a_huge_exponent_is_cheap(tmp_path: Pat
     own = Authority(tmp_path, root=forged[0]).member("stranger")
     own.cert.write_bytes(b"".join(certificate.cert.read_bytes() for certificate in (own, *forged)))
     sides = both_sides(ca, own)
+    shake(*both_sides(ca, ca.member("first")))  # an emulator translates code on its first use
     started = time.thread_time()
     with pytest.raises(CertificateError, match="signed certificate in certificate chain"):
         shake(*sides)
-    assert time.thread_time() - started < 0.05
+    assert time.thread_time() - started < 10 * seconds_to_verify(key)
 
 
 @pytest.mark.parametrize(("names", "fits"), [(1500, True), (3000, False)])
