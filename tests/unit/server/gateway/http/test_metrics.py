@@ -18,6 +18,10 @@ from kvnode.base.system.process_usage import read_usage
 from kvnode.server.gateway.http.metrics import render
 from tests.support.metrics import readings, values
 
+NEEDS_CPU_TIME = pytest.mark.skipif(
+    "KVNODE_TEST_ARM64" in os.environ, reason="qemu-user shows no CPU time in /proc"
+)
+
 
 def parsed(text: str) -> dict[str, Any]:
     return {family.name: family for family in text_string_to_metric_families(text)}
@@ -117,6 +121,7 @@ def test_buckets_match_etcd() -> None:
         assert bounds == [*(first * 2**k for k in range(count)), math.inf], name
 
 
+@NEEDS_CPU_TIME
 def test_resource_usage_of_this_process() -> None:
     use = read_usage({"test": os.getpid(), "ended": 2**22 + 1})
     assert use.cpu_seconds > 0 and use.resident_bytes > 1 << 20
@@ -154,6 +159,7 @@ def test_shared_memory_counts_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.full
+@NEEDS_CPU_TIME
 def test_cpu_time_includes_children_that_have_exited() -> None:
     before = read_usage({"test": os.getpid()}).cpu_seconds
     burn = "import time\nwhile time.process_time() < 0.3: pass"
