@@ -24,9 +24,10 @@ def limit_spare(spare_bytes: int) -> None:
 
 
 def share_one_arena() -> None:
-    """Lets all threads allocate from the main arena, also after a fork. Call it before any starts.
+    """Lets all threads allocate from the main arena, also after a fork.
 
-    By default, each thread gets an arena, which outlives it. `trim` can't free the end of those.
+    Call it before any thread starts. By default, each thread gets an arena, which outlives it.
+    `trim` can't free the end of those.
     """
     if _is_glibc:
         _libc.mallopt(_M_ARENA_MAX, 1)

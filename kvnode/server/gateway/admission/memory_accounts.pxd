@@ -152,7 +152,7 @@ cdef class MemoryAccounts:
     cdef readonly int64_t in_bytes
     cdef readonly int64_t out_bytes  # not counting shared bytes
     cdef readonly int64_t shared_bytes  # counted once for each recipient
-    cdef int64_t buffered_bytes  # the part of in_bytes that counts as unsent responses
+    cdef int64_t unsent_in_bytes  # the part of in_bytes that counts as unsent responses
     cdef readonly uint32_t clients
     cdef uint64_t turn  # the number of the current turn
     cdef readonly int64_t fixed_bytes  # the cost of the open connections themselves
@@ -202,8 +202,8 @@ cdef class MemoryAccounts:
         account.read_bytes += n
         self.read_bytes += n
         self.count_in(account, n)
-    cdef inline void count_buffered(self, int64_t n) noexcept nogil:
-        self.buffered_bytes += n
+    cdef inline void count_unsent(self, int64_t n) noexcept nogil:
+        self.unsent_in_bytes += n
     cdef inline void count_out(self, Account *account, int64_t n) noexcept nogil:
         account.out_bytes += n
         self.out_bytes += n

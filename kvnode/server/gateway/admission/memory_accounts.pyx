@@ -98,7 +98,7 @@ cdef inline int64_t unread_bytes(const Account *account, Output output) noexcept
 
 
 cdef inline int64_t unsent_bytes(MemoryAccounts accounts) noexcept nogil:
-    return accounts.out_bytes + accounts.buffered_bytes
+    return accounts.out_bytes + accounts.unsent_in_bytes
 
 
 cdef inline int64_t reservations_max(MemoryAccounts accounts) noexcept nogil:
@@ -226,7 +226,7 @@ cdef class MemoryAccounts:
         assert out_bytes == self.out_bytes + self.shared_bytes
         assert self.clients == len(held) == len(self.holders)
         assert self.fixed_bytes == sum([holder.fixed for holder in self.holders])
-        assert self.buffered_bytes == sum([holder.unsent for holder in self.holders])
+        assert self.unsent_in_bytes == sum([holder.unsent for holder in self.holders])
         assert self.upload_bytes == sum(
             [holder.message_bytes for holder in self.holders if holder.admitted]
         )
@@ -789,7 +789,7 @@ cdef class AccountHolder:
         if self.account != NULL:
             self.add(n)
             self.unsent += n
-            self.accounts.count_buffered(n)
+            self.accounts.count_unsent(n)
 
     cpdef void set_buffered(self, int64_t n) noexcept:
         """Replaces the estimate of the bytes that a library buffers for it."""
