@@ -8,7 +8,6 @@ records, as if a long read were open.
 from __future__ import annotations
 
 import mmap
-import os
 import sys
 import time
 from pathlib import Path
@@ -56,11 +55,6 @@ class MeasuredNode(Node):
     def longest_turn(self) -> tuple[float, str]:
         """Returns its seconds of CPU and its process, since `reset`."""
         return max((numbers[LONGEST], name) for name, numbers in self.numbers.items())
-
-
-def anonymous_bytes(pid: int) -> int:
-    _, resident, in_files, *_ = Path(f"/proc/{pid}/statm").read_text().split()
-    return (int(resident) - int(in_files)) * os.sysconf("SC_PAGESIZE")
 
 
 def serve(path: Path) -> None:

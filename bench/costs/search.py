@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from bench.costs import generation, shapes
 from bench.costs.generation import KINDS, Request
-from bench.costs.measured_node import MeasuredNode, anonymous_bytes
+from bench.costs.measured_node import MeasuredNode
 from bench.costs.senders import SENDERS, connect_native, protocols_of
 from kvnode.base.codes import NEEDS, Code, Kind, Need
 from kvnode.base.limits import MIB
@@ -26,6 +26,7 @@ from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.server.gateway.handlers.rpc_table import RPCS
 from tests.support.clients import users
+from tests.support.servers.process import anonymous_bytes
 
 # A case is cut off after this much CPU time of the node. Its later turns would be like the first.
 SHORT_SECONDS, LONG_SECONDS = 0.04, 0.5

@@ -13,8 +13,8 @@ from tests.leaks.installation import Installation, start_members
 from tests.leaks.probe import Usage
 from tests.leaks.short_timers import SEEDED_LEAK
 from tests.soak.evidence import Evidence
-from tests.soak.resource_usage import of_process
 from tests.support.servers.node import Node
+from tests.support.servers.process import anonymous_bytes
 from tests.support.waiting import wait_until
 
 SECONDS_MAX = 600
@@ -37,11 +37,11 @@ def test_an_applier_returns_the_memory_of_its_former_databases(tmp_path: Path) -
     """Each leaves 2 MiB with malloc. What is in use varies by 4 MiB."""
     with Node(tmp_path) as node, Client(node.endpoint, timeout=SECONDS_MAX) as client:
         applier = node.process_ids()["applier"]
-        allowed_kib = of_process(applier)["private KiB"] + 8 * 1024
+        allowed = anonymous_bytes(applier) + (8 << 20)
         for _ in range(8):
             client.publish({b"%d" % number: bytes(500) for number in range(100)})
             client.defragment()
-        wait_until(lambda: of_process(applier)["private KiB"] < allowed_kib, "memory is returned")
+        wait_until(lambda: anonymous_bytes(applier) < allowed, "memory is returned")
 
 
 @pytest.mark.slow(seconds=20)

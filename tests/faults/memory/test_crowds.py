@@ -22,15 +22,11 @@ from tests.faults.memory.crowd import Plan, request_of
 from tests.faults.memory.storm import metric
 from tests.support.clients.binding import Binding
 from tests.support.servers.node import Node
+from tests.support.servers.process import anonymous_bytes
 
 MB = 1_000_000
 SEED = int(os.environ.get("KVNODE_SEED", 1))
 CHART_BYTES = 207 * MIB  # what the chart's limit of 512 MiB leaves to the clients
-
-
-def anonymous_bytes(pid: int) -> int:
-    status = Path(f"/proc/{pid}/status").read_text()
-    return int(status.partition("RssAnon:")[2].split()[0]) << 10
 
 
 @contextmanager

@@ -19,7 +19,7 @@ from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import Cluster, MemberNode
 from tests.support.servers.curve_keys import CurveKeys
 from tests.support.servers.node import CLI, ROOT
-from tests.support.servers.process import free_ports
+from tests.support.servers.process import anonymous_bytes, free_ports
 
 CLIENTS_BYTES = 128 * MIB
 GROWTH_BYTES_MAX = CLIENTS_BYTES * 1.2
@@ -42,12 +42,6 @@ class Output(deque[str]):
         super().append(line)
         if 0 < len(self.fault) < 40 or (not self.fault and FAULT.search(line)):
             self.fault.append(line.replace("\\n", "\n")[-3000:])
-
-
-def private_bytes(pid: int) -> int:
-    found = re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
-    assert found, f"process {pid} has exited"
-    return int(found[1]) * 1024
 
 
 class Target:
@@ -109,7 +103,7 @@ class Target:
         self.cluster.start()
         self.servers = [Server(node.port, self.tokens) for node in self.cluster.nodes]
         self.bytes_at_start = {
-            (role, pid): private_bytes(pid)
+            (role, pid): anonymous_bytes(pid)
             for node in self.cluster.nodes
             for role, pid in node.process_ids().items()
         }
@@ -168,7 +162,7 @@ class Target:
     def check_processes(self) -> None:
         assert not self.faults()
         for (role, pid), before in self.bytes_at_start.items():
-            growth = private_bytes(pid) - before
+            growth = anonymous_bytes(pid) - before
             assert growth <= GROWTH_BYTES_MAX, f"{role} has grown by {growth // MIB} MiB"
             self.growth_bytes = max(self.growth_bytes, growth)
 

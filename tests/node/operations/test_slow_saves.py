@@ -21,13 +21,12 @@ from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.maintenance.snapshot_exports import EXPORTS_MAX
 from tests.faults.disk.disk_faults import fill, small_disk, why_not
 from tests.node.readers import pinning
-from tests.soak.resource_usage import of_process
 from tests.support.clients import h2_client
 from tests.support.servers.catch_up import fill as fill_log
 from tests.support.servers.catch_up import generation, short_log_cluster
 from tests.support.servers.cluster import serving
 from tests.support.servers.node import Node
-from tests.support.servers.process import memory
+from tests.support.servers.process import anonymous_bytes, memory
 from tests.support.waiting import wait_until
 
 MIB = 1 << 20
@@ -409,11 +408,7 @@ def test_the_gateway_shrinks_after_a_snapshot(tmp_path: Path, is_finished: bool)
 def test_concurrent_snapshots_leave_no_memory_behind(tmp_path: Path) -> None:
     """Each export has a thread. If that had an arena of malloc, the arena would keep its chunks."""
     with loaded(tmp_path, NO_SPOOL) as (node, _):
-        before = of_process(gateway(node))["private KiB"]
+        allowed = anonymous_bytes(gateway(node)) + 4 * MIB
         for download in [Save(node) for _ in range(EXPORTS_MAX)]:
             download.finish(tmp_path / "snapshot")
-
-        def growth_kib() -> int:
-            return of_process(gateway(node))["private KiB"] - before
-
-        wait_until(lambda: growth_kib() < 4096, "the gateway returns the chunks' memory")
+        wait_until(lambda: anonymous_bytes(gateway(node)) < allowed, "the chunks are freed")

@@ -184,9 +184,21 @@ def memory(pids: Sequence[int]) -> Memory:
     return Memory(*sums.values())
 
 
+def _status_bytes(pid: int, field: str) -> int:
+    found = re.search(rf"{field}:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
+    if not found:
+        raise ProcessLookupError(f"process {pid} has exited")
+    return int(found[1]) << 10
+
+
 def peak_bytes(pid: int) -> int:
     """Returns the most resident memory that a process has had so far."""
-    return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) << 10
+    return _status_bytes(pid, "VmHWM")
+
+
+def anonymous_bytes(pid: int) -> int:
+    """Returns a process's resident memory, without files and shared memory."""
+    return _status_bytes(pid, "RssAnon")
 
 
 def open_files(pid: int) -> set[str]:
