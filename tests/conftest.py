@@ -46,7 +46,7 @@ HEAVY = frozenset({"tests/sim/test_simulation.py", "tests/cluster/recovery/test_
 BUILDS_ETCD = "tests/differential/test_differential.py"  # unless it is already built
 NICE = 10
 LONG_SECONDS = 60  # expected duration of a long test, unless its mark gives one
-TIMEOUT_FACTOR = 10  # a test times out after this multiple of its duration
+TIMEOUT_FACTOR = 10  # a long test gets this multiple of its duration, or the usual timeout if more
 CASE_SECONDS = 10  # expected duration of a case that `quick_cases` makes slow
 CASES_SEEN = pytest.StashKey[Counter[str]]()
 DECLARED_SECONDS = pytest.StashKey[dict[str, float]]()
@@ -185,7 +185,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         order(items)
     for item in items:
         if (seconds := seconds_of(item)) and not item.get_closest_marker("timeout"):
-            item.add_marker(pytest.mark.timeout(TIMEOUT_FACTOR * seconds))
+            usual = float(item.config.getini("timeout"))
+            item.add_marker(pytest.mark.timeout(max(usual, TIMEOUT_FACTOR * seconds)))
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -69,6 +69,19 @@ def test_every_slow_test_fits_into_a_slice(pytestconfig: pytest.Config) -> None:
     assert set(too_long) <= {idling}, "no slice would ever run these tests: split them"
 
 
+@pytest.mark.parametrize(
+    "expected",
+    [
+        pytest.param(900, marks=pytest.mark.slow(seconds=1)),
+        pytest.param(1000, marks=pytest.mark.slow(seconds=100)),
+    ],
+)
+def test_a_slow_test_has_at_least_the_usual_timeout(
+    request: pytest.FixtureRequest, expected: int
+) -> None:
+    assert request.node.get_closest_marker("timeout").args == (expected,)
+
+
 class Worker:
     """The part of an xdist worker that a scheduler uses."""
 
