@@ -1,7 +1,5 @@
 """Both `kvnode verify` and the scrubber of a running node detect flipped bytes in the database."""
 
-import os
-import random
 import re
 import shutil
 import signal
@@ -10,51 +8,24 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.codes import Code, Kind
+from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.client.client import Client
-from tests.support.clients.outcomes import call_all
-from tests.support.faults.corruption import crash_applier, disarm
-from tests.support.files.live_database import SHARED, wait_flushed
+from tests.support.faults.corruption import (
+    KEYS,
+    crash_applier,
+    database_file,
+    disarm,
+    flip,
+    flip_value,
+    load,
+)
+from tests.support.files.live_database import SHARED
 from tests.support.servers.node import CLI, Node
 from tests.support.servers.node_storage import first_in_log
 from tests.support.waiting import wait_until
 
 SCRUB_SECONDS = 2.0
-KEYS = 300
-NEEDLE = b"needle-in-the-map-"
-
-
-def database_file(node: Node) -> Path:
-    return node.data_dir / "member" / "state" / "00000001" / "data.mdb"
-
-
-def load(node: Node) -> None:
-    with Client(node.endpoint) as client:
-        call_all(client, [(Kind.PUT, _put(number)) for number in range(KEYS)])
-
-
-def _put(number: int) -> bytes:
-    from kvnode.client.messages import put_request
-
-    return put_request(b"key/%d" % number, NEEDLE + b"%d" % number + b"x" * 500)
-
-
-def flip(path: Path, seed: int) -> int:
-    """Changes one byte inside a stored value and returns its offset."""
-    data = path.read_bytes()
-    locations = []
-    at = data.find(NEEDLE)
-    while at >= 0:
-        locations.append(at)
-        at = data.find(NEEDLE, at + 1)
-    offset = random.Random(seed).choice(locations) + len(NEEDLE) + 50
-    with path.open("r+b") as file:
-        file.seek(offset)
-        file.write(bytes((data[offset] ^ 0x20,)))
-        file.flush()
-        os.fsync(file.fileno())
-    return offset
 
 
 @pytest.mark.slow(seconds=20)
@@ -65,12 +36,12 @@ def test_verify_finds_a_flipped_byte(tmp_path: Path) -> None:
     node.stop()
     node.fsck()
     intact = database_file(node).read_bytes()
-    for seed in range(5):
-        offset = flip(database_file(node), seed)
+    for number in range(0, KEYS, KEYS // 5):
+        flip_value(database_file(node), number)
         done = subprocess.run(
             [*CLI, "verify", str(node.data_dir)], capture_output=True, text=True, env=node.env
         )
-        assert done.returncode == 1, f"byte {offset}: {done.stdout}"
+        assert done.returncode == 1, f"key {number}: {done.stdout}"
         assert "corrupt" in done.stderr and "key/" in done.stderr, done.stderr
         # Otherwise the next round would pass by finding this byte again.
         database_file(node).write_bytes(intact)
@@ -89,10 +60,9 @@ def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
     )
     node.start()
     load(node)
-    wait_flushed(node)
     with Client(node.endpoint) as client:
         assert not client.status().errors
-        flip(database_file(node), 9)
+        flip(node, 9)
         wait_until(lambda: client.status().errors, "the scrubber finds the corruption")
         # No other member has an intact copy. Like etcd, the node refuses writes until an operator
         # clears the alarm.

@@ -64,28 +64,28 @@ def held(node: Node) -> Iterator[None]:
 
 
 def flip(node: Node, seed: int, keys: int = KEYS) -> int:
-    """Changes a byte of one value in every copy of its page, once it has been flushed.
-
-    Returns the key's number.
-    """
+    """Changes a byte of one value, once it has been flushed. Returns the key's number."""
     wait_flushed(node)
-    path = database_file(node)
     number = random.Random(seed).randrange(keys)
+    flip_value(database_file(node), number)
+    return number
+
+
+def flip_value(path: Path, number: int) -> None:
+    """Changes a byte in every copy of a key's value.
+
+    LMDB leaves old copies in free pages, and a change to one of those is no corruption.
+    """
     needle = NEEDLE + b"%06d" % number
-    locations = []
     with path.open("r+b") as file:
         data = file.read()
-        at = data.find(needle)
-        while at >= 0:
-            offset = at + len(needle) + 50
+        offsets = [found.end() + 50 for found in re.finditer(needle, data)]
+        assert offsets
+        for offset in offsets:
             file.seek(offset)
             file.write(bytes((data[offset] ^ 0x20,)))
-            locations.append(offset)
-            at = data.find(needle, at + 1)
         file.flush()
         os.fsync(file.fileno())
-    assert locations
-    return number
 
 
 def call(node: Node, path: str, request: rpcpb.PutRequest | rpcpb.RangeRequest) -> bytes:
