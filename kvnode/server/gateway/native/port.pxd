@@ -18,5 +18,7 @@ cdef class NativePort:
     cdef public object loop, pump, curve, socket, accounts, sockets, connector, conns, messages
     cdef public object admin
 
-    @cython.locals(until=uint64_t, count=Py_ssize_t, is_overloaded=bint)
     cpdef read_socket(self, bint pumped)
+    @cython.locals(until=uint64_t, count=Py_ssize_t, is_overloaded=bint)
+    cpdef drain(self, bint pumped)
+    cpdef bint has_unread_clients(self)

@@ -110,17 +110,22 @@ class NativePort:
         self.read_socket(pumped=False)
 
     def read_socket(self, pumped: bool) -> None:
-        """Empty the socket, and handle a share of the messages. `pumped`: a turn has just ended.
+        """Empty the socket, and handle a share of the messages. `pumped`: a turn has just ended."""
+        self.drain(pumped)
+        # The last of those messages may have filled the gateway.
+        if not self.is_reassuring and self.has_unread_clients():
+            self.reassure_later()
+
+    def drain(self, pumped: bool) -> None:
+        """Read the socket again after every send, until it stays empty.
 
         The descriptor is edge-triggered, and a send consumes the edge of input that has arrived in
-        the meantime. The socket must therefore be read again after every send.
+        the meantime.
         """
         until = work_done() + QUEUE_SHARE
         for _ in range(DRAINS_MAX):
             is_overloaded = self.proposals.is_full()
             count = self.messages.drain(monotonic_ns() // 1000, self.serving and not is_overloaded)
-            if (is_overloaded or self.sockets.waiting) and not self.is_reassuring:
-                self.reassure_later()
             if armed:
                 hit("drain")
             if count == 0 and pumped:
@@ -134,6 +139,9 @@ class NativePort:
                 break
         self.turns.soon()  # a flood must not keep the loop from its other work
 
+    def has_unread_clients(self) -> bool:
+        return self.proposals.is_full() or bool(self.sockets.waiting)
+
     def reassure_later(self) -> None:
         self.is_reassuring = True
         batches = 1 + self.sockets.count // REASSURE_BATCH
@@ -142,7 +150,7 @@ class NativePort:
     def reassure(self) -> None:
         """Show the clients that wait that the gateway is alive, for as long as there are any."""
         self.is_reassuring = False
-        if self.proposals.is_full() or self.sockets.waiting:
+        if self.has_unread_clients():
             self.messages.reassure_writers()
             self.turns.soon()  # it reads the socket after these sends, and sets the timer again
 
