@@ -251,8 +251,8 @@ def test_an_upgrade_cannot_change_the_peer_urls(namespace: Namespace) -> None:
 def test_the_bootstrap_record(
     namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def claim(value: str, key: str = "key", force: bool = False) -> str | None:
-        return bootstrap_record.claim("kvnode-founding", key, value, force)
+    def acquire(value: str, key: str = "key", force: bool = False) -> str | None:
+        return bootstrap_record.acquire("kvnode-founding", key, value, force)
 
     namespace.release({})
     monkeypatch.setattr(bootstrap_record, "SERVICE_ACCOUNT", tmp_path)
@@ -261,22 +261,22 @@ def test_the_bootstrap_record(
         monkeypatch.setenv(name, value)
 
     with ThreadPoolExecutor(8) as pool:
-        results = dict(zip("abcdefgh", pool.map(claim, "abcdefgh"), strict=True))
+        results = dict(zip("abcdefgh", pool.map(acquire, "abcdefgh"), strict=True))
     ((winner, uid),) = [(value, uid) for value, uid in results.items() if uid]
-    assert claim(winner) == claim("other", key="second") == uid
+    assert acquire(winner) == acquire("other", key="second") == uid
 
     namespace.release({"members": 5})
     namespace.helm("rollback", "kvnode")
     namespace.helm("uninstall", "kvnode")
     with pytest.raises(UnavailableError, match=r"Unauthorized|forbidden"):
-        claim("late")
+        acquire("late")
     namespace.release({})
     namespace.write_service_account("kvnode", tmp_path)
-    assert claim("late") is None
-    assert claim("late", force=True) == uid and claim(winner) is None
+    assert acquire("late") is None
+    assert acquire("late", force=True) == uid and acquire(winner) is None
     assert namespace.get("configmap/kvnode-founding")["data"] == {"key": "late", "second": "other"}
 
     with pytest.raises(UnavailableError, match="forbidden"):
-        bootstrap_record.claim("another", "key", "value")
+        bootstrap_record.acquire("another", "key", "value")
     namespace.kubectl("delete", "configmap/kvnode-founding")
-    assert claim("new") not in (None, uid)
+    assert acquire("new") not in (None, uid)
