@@ -54,7 +54,7 @@ def need_node_extensions() -> None:
 def explain_import_error(error: ImportError) -> None:
     """Raises MissingExtraError if a client's command has imported something that a node has."""
     name = error.name or ""
-    if name.startswith("kvnode._core"):
+    if name.startswith("kvnode."):
         need_node_extensions()
     elif name in ("google", "google.protobuf", "shtab", "yaml"):
         need("server", name, "this command")

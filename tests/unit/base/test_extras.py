@@ -7,7 +7,8 @@ import tomllib
 import pytest
 from packaging.requirements import Requirement
 
-from kvnode.base.extras import MissingExtraError, need
+from kvnode.base import extras
+from kvnode.base.extras import MissingExtraError, explain_import_error, need
 from tests.support.paths import ROOT
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -27,3 +28,12 @@ def test_the_advice_installs_the_packages_of_the_extra_but_not_kvnode(extra):
 
 def test_an_installed_package_needs_no_advice():
     need("server", "json", "a tool")
+
+
+@pytest.mark.parametrize("module", ["etcd_snapshot.bolt_reader", "_core.storage.lmdb_store"])
+def test_only_a_build_for_clients_explains_a_missing_extension(module, monkeypatch):
+    error = ModuleNotFoundError(name=f"kvnode.{module}")
+    explain_import_error(error)
+    monkeypatch.setattr(extras, "find_spec", lambda name: None)
+    with pytest.raises(MissingExtraError, match="only on Linux"):
+        explain_import_error(error)
