@@ -13,7 +13,7 @@ kvnode lock name -- true
 start elect proposal kvnode elect name proposal
 kill $!
 
-kvnode validate /srv/examples/shop --schema <(echo {})
+kvnode validate /srv/examples/shop --schema <(echo '{"required": ["web"]}')
 kvnode diff /srv/examples/shop --prefix /shop/ --save plan || [ $? = 1 ]
 kvnode import --plan plan
 revision=$(kvnode put /shop/extra 1 -w json | grep -oP '"revision":\K\d+')

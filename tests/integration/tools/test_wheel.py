@@ -52,7 +52,7 @@ COMMANDS = {
     ],
     "bench": [BENCH],
     "import": [
-        """validate examples/shop --schema <(echo '{"properties": {"web": {"type": "object"}}}')""",
+        """validate examples/shop --schema <(echo '{"required": ["web"]}')""",
         "import examples/shop --prefix /shop/",
         "export --prefix /shop/ --format yaml",
         "history --prefix /shop/",
