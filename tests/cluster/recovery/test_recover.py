@@ -1,5 +1,6 @@
 """Tests recovery from a permanent loss of quorum, where one survivor continues alone."""
 
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -185,3 +186,28 @@ def test_force_new_cluster_works_as_in_etcd(tmp_path: Path) -> None:
         survivor.fsck()
     finally:
         cluster.kill()
+
+
+@pytest.mark.slow(seconds=20)
+def test_a_survivor_whose_database_is_ahead_of_its_wal_is_refused(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 3)
+    survivor = cluster.nodes[2]
+    wal = survivor.data_dir / "member" / "wal"
+    try:
+        cluster.start()
+        survivor.stop()
+        shutil.copytree(wal, tmp_path / "old")
+        survivor.start()
+        fill(cluster, 5)
+        cluster.settle()
+        survivor.stop()
+    finally:
+        cluster.kill()
+    shutil.rmtree(wal)
+    shutil.copytree(tmp_path / "old", wal)
+    cause = "was known durable: its tail is missing"
+    refused = recover(cluster, str(survivor.data_dir), "--yes")
+    assert refused.returncode == 1 and cause in refused.stderr, refused
+    survivor.argv.append("--force-new-cluster")
+    with pytest.raises(RuntimeError, match=cause):
+        survivor.start()
