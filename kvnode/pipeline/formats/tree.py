@@ -27,10 +27,11 @@ _INT_DIGITS_MAX = 399
 Kind = Enum(
     "Kind", "STRING UNTYPED NULL BOOLEAN NUMBER EXPONENT AMBIGUOUS UNQUOTED BINARY JSON LIST MAP"
 )
-"""UNTYPED is the text of a format without types, such as env. Parsers disagree on an AMBIGUOUS
-value: YAML 1.1 reads off as false and 0644 as 420, and YAML 1.2 as a string and as 644. An EXPONENT
-is a number such as 1e3 in YAML, which YAML 1.1 reads as a string. An UNQUOTED value is a string for
-both, or a date, but has a type for some parsers. JSON is text in that format, such as a row."""
+"""A STRING is marked as text, usually by quotes. UNTYPED is text without such a mark, as in env or
+in YAML's `host: db`. Parsers disagree on an AMBIGUOUS value: YAML 1.1 reads off as false and 0644
+as 420, and YAML 1.2 as a string and as 644. An EXPONENT is a number such as 1e3 in YAML, which
+YAML 1.1 reads as a string. An UNQUOTED value is a string for both, or a date, but has a type for
+some parsers. JSON is text in that format, such as a row."""
 STRING, UNTYPED, NULL, BOOLEAN, NUMBER, EXPONENT, AMBIGUOUS, UNQUOTED, BINARY, JSON, LIST, MAP = (
     Kind
 )

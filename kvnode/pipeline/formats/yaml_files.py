@@ -132,7 +132,9 @@ class _Parser:
             self._bytes += len(text)
             if not event.style:
                 node.kind = kind_of(text)
-                if node.kind is tree.NUMBER and has_exponent(text):
+                if node.kind is STRING:
+                    node.kind = tree.UNTYPED
+                elif node.kind is tree.NUMBER and has_exponent(text):
                     node.kind = tree.EXPONENT
                 if not text.isascii():
                     self._check_spaces(text, event)
