@@ -4,6 +4,8 @@ NO_ISSUER = 2
 BAD_SIGNATURE = 7
 NOT_YET_VALID = 9
 EXPIRED = 10
+MALFORMED_START = 13
+MALFORMED_EXPIRY = 14
 SELF_SIGNED = 18
 SELF_SIGNED_IN_CHAIN = 19
 NO_LOCAL_ISSUER = 20
@@ -21,6 +23,7 @@ _REISSUE = (
     "authorityKeyIdentifier=keyid, and append the intermediate CAs to it"
 )
 _STRONGER = "with an RSA key of 2048 bits or more, or an EC key"
+_IN_UTC = "reissue it with times in UTC, with seconds and without a zone's offset"
 VERIFY_REMEDIES = {
     NO_ISSUER: _REISSUE,
     BAD_SIGNATURE: (
@@ -32,6 +35,8 @@ VERIFY_REMEDIES = {
         "renew it; if its CA has expired, reissue it from a current "
         "one, and remove the expired one from the files"
     ),
+    MALFORMED_START: _IN_UTC,
+    MALFORMED_EXPIRY: _IN_UTC,
     SELF_SIGNED: _REISSUE,
     SELF_SIGNED_IN_CHAIN: _REISSUE,
     NO_LOCAL_ISSUER: _REISSUE,
