@@ -7,7 +7,7 @@ import stat
 from ipaddress import IPv4Address
 from typing import Any
 
-from kvnode.base.connections.ports import ANY_HOSTS, SCHEMES, Address, parse_url
+from kvnode.base.connections.ports import ANY_HOSTS, SCHEMES, ZMQ_PORT_OFFSET, Address, parse_url
 from kvnode.base.errors import ConfigError
 
 
@@ -23,7 +23,7 @@ def open_sockets(urls: tuple[str, ...], flag: str) -> dict[str, list[socket.sock
             socks = listen_all(address)
         except OSError as error:
             raise ConfigError(
-                f"can't listen on {url}: {error.strerror or error}; {remedy(error, flag)}"
+                f"can't listen on {url}: {error.strerror or error}; {remedy(error, url, flag)}"
             ) from None
         opened[real_url(url, address, socks[0])] = socks
     return opened
@@ -102,10 +102,16 @@ def real_url(url: str, address: Address, sock: socket.socket) -> str:
     return f"{address.scheme}://{address._replace(port=sock.getsockname()[1]).netloc}"
 
 
-def remedy(error: OSError, flag: str) -> str:
-    """Returns advice for the user when a listener can't be opened."""
+def remedy(error: OSError, url: str, flag: str) -> str:
+    """Returns advice for the user when the listener for a URL of `flag` can't be opened."""
     if error.errno == errno.EADDRINUSE:
-        return f"stop what uses it, or set --{flag}"
+        advice = f"stop what uses it, or set --{flag}"
+        if url.startswith("unix"):
+            return advice
+        return (
+            f"{advice}. It may be a kvnode's native port, which by default is its client port plus "
+            f"{ZMQ_PORT_OFFSET}: start that node with --listen-zmq-urls=off"
+        )
     if error.errno == errno.EACCES:
         return f"run as a privileged user, or set --{flag} to a port of 1024 or above"
     return f"set --{flag} to an address of this machine"

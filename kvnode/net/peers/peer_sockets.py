@@ -53,7 +53,7 @@ from kvnode.base.errors import ConfigError
 from kvnode.base.limits import ENTRY_BYTES_MAX, KIB, MEMBERS_MAX, MIB
 from kvnode.base.system.clock import monotonic_us, wall_us
 from kvnode.base.system.repeats import Repeats
-from kvnode.net.listening_sockets import listen_all
+from kvnode.net.listening_sockets import listen_all, remedy
 from kvnode.net.members import Member, decode_members, encode_members
 from kvnode.net.peers.link_health import LinkHealth
 from kvnode.net.peers.peer_endpoints import (
@@ -338,8 +338,8 @@ class PeerSockets(SocketSet):
                     self._router.close(linger=0)
                     self._endpoints.close()
                     raise ConfigError(
-                        f"can't listen on {url}: {error.strerror}; stop what uses it, or set "
-                        "--listen-peer-urls"
+                        f"can't listen on {url}: {error.strerror}; "
+                        f"{remedy(error, url, 'listen-peer-urls')}"
                     ) from None
         self._library = functions()
         super().__init__()

@@ -22,13 +22,20 @@ def test_only_a_stale_unix_socket_is_replaced(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
     (sock,) = open_sockets((url,), "listen-client-urls")[url]
-    with sock, pytest.raises(ConfigError, match="already in use; stop what uses it"):
+    with sock, pytest.raises(ConfigError, match=r"in use; stop what uses it, or set [a-z-]*$"):
         open_sockets((url,), "listen-client-urls")
     path.unlink()
     path.write_text("mine")
     with pytest.raises(ConfigError, match="already in use"):
         open_sockets((url,), "listen-client-urls")
     assert path.read_text() == "mine"
+
+
+def test_a_busy_port_may_be_a_native_port() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as busy:
+        url = f"http://127.0.0.1:{busy.getsockname()[1]}"
+        with pytest.raises(ConfigError, match=r"in use.*native port.*--listen-zmq-urls=off"):
+            open_sockets((url,), "listen-client-urls")
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "[::]"])
