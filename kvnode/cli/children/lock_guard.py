@@ -39,6 +39,7 @@ from collections.abc import Set
 from contextlib import suppress
 
 from kvnode.base.system.system_calls import PR_SET_CHILD_SUBREAPER, PR_SET_PDEATHSIG, call
+from kvnode.base.system.utf8_mode import restore_lc_ctype
 from kvnode.cli.children.process_tree import child_pids, send
 from kvnode.cli.children.signal_relay import DELAY_SECONDS, SignalRelay, become_witness
 
@@ -161,6 +162,7 @@ def _prctl(option: int, value: int) -> None:
 
 
 def main() -> None:
+    restore_lc_ctype(os.environ)
     descriptor, grace_seconds, *command = sys.argv[1:]
     from_watchdog, watchdog_pipe = os.pipe()
     become_witness(watchdog_pipe, "lock_guard", command)

@@ -13,6 +13,7 @@ from contextlib import suppress
 from subprocess import DEVNULL
 
 from kvnode.base.errors import CallerError
+from kvnode.base.system.utf8_mode import restore_lc_ctype
 from kvnode.base.text.log_text import hide_passwords
 
 OUTPUT_BYTES_MAX = 2000
@@ -73,10 +74,17 @@ def reap_orphans() -> None:
 
 async def _run(command: str, seconds: float, output: int | None, keep_children: bool) -> None:
     task = asyncio.current_task()
+    variables = dict(os.environ)
+    restore_lc_ctype(variables)  # This may be a user's program, whose own variables must stay.
     _shells[task] = None
     try:
         shell = await asyncio.create_subprocess_shell(
-            command, stdin=DEVNULL, stdout=output, stderr=output, start_new_session=True
+            command,
+            stdin=DEVNULL,
+            stdout=output,
+            stderr=output,
+            env=variables,
+            start_new_session=True,
         )
     except OSError as error:
         raise CommandError(f"could not start: {error.strerror}") from None
