@@ -14,6 +14,8 @@ standard output. Errors go to standard error, with the cause and the next step.
 Commands that write add 7 (outcome unknown), 8 (partly written) and 9 (written, response lost).
 Our own commands exit with 128 for every wrong flag or argument. For `diff`, 1 means different as in
 diff(1), so all its other errors are 2.
+
+A command that SIGINT has cut short prints its error, and then dies of that signal.
 """
 
 import os
@@ -21,8 +23,10 @@ import re
 import sys
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
+from typing import NamedTuple
 
 from kvnode.base.errors import ArgumentError, KvnodeError, command_line_text
+from kvnode.base.system.interrupts import die_of_sigint, is_from_sigint
 from kvnode.base.system.utf8_mode import use_utf8
 from kvnode.cli.catalog import COMMANDS, load
 from kvnode.cli.command_lookup import HELP_COMMANDS, find_subcommand, full_name, split
@@ -45,11 +49,21 @@ _PASS_CREDENTIALS = {"lock", "watch"}  # to their commands, which often are etcd
 _IN_FLIGHT = "a change that was already sent may still be made: check before you repeat it"
 
 
-def run(arguments: Sequence[str], program: str = "kvnode") -> int:
-    """Runs a command line and returns the exit status. A user's mistake prints no traceback.
+class _Ending(NamedTuple):
+    status: int
+    by_sigint: bool
 
-    `program` is the name by which it was called, such as "etcdctl" for a link.
+
+def run(arguments: Sequence[str], program: str = "kvnode") -> int:
+    """Runs a command line in the caller's process, and returns the exit status.
+
+    A user's mistake prints no traceback. `program` is the name by which it was called, such as
+    "etcdctl" for a link.
     """
+    return _run_to_end(arguments, program).status
+
+
+def _run_to_end(arguments: Sequence[str], program: str) -> _Ending:
     name, words = split(list(arguments), program)
     try:
         if not name:
@@ -60,32 +74,36 @@ def run(arguments: Sequence[str], program: str = "kvnode") -> int:
             name = full_name(name, COMMANDS)
             status = _run(name, words)
         sys.stdout.flush()
-        return status
-    except Fault as error:
-        status = _fail(str(error), error.hint, error.status)
-    except KeyboardInterrupt:
-        status = _fail("interrupted", _IN_FLIGHT if name in _WRITERS else "", EXIT_INTERRUPTED)
-    except BrokenPipeError:
-        discard_output()  # the reader has closed the pipe
-        status = EXIT_IO
-    except OSError as error:
-        what = f"{error.filename}: {error.strerror}" if error.filename else str(error)
-        status = _fail(what, "", EXIT_IO)
-    except KvnodeError as error:
-        status = _fail(command_line_text(error), hint_for(error), status_for(error))
-    except Exception as error:
-        if isinstance(error, UnicodeError) and re.search("[\udc80-\udcff]", "".join(words)):
-            status = _fail(
-                "an argument is not valid UTF-8",
-                "only keys, values and paths may have other bytes",
-                EXIT_ARGS,
-            )
-        elif name == "diff":
-            sys.excepthook(*sys.exc_info())  # Python would exit with 1, which means "different"
-            return EXIT_DIFF_FAILED
-        else:
-            raise
-    return EXIT_DIFF_FAILED if name == "diff" and status != EXIT_ARGS else status
+    except (Exception, KeyboardInterrupt) as error:
+        status = _report_error(error, name, words)
+        if name == "diff" and status != EXIT_ARGS:
+            status = EXIT_DIFF_FAILED
+        return _Ending(status, is_from_sigint(error))
+    return _Ending(status, by_sigint=False)
+
+
+def _report_error(error: BaseException, name: str, words: list[str]) -> int:
+    """Prints the error that has ended a command, and returns its status. A bug is raised again."""
+    match error:
+        case Fault():
+            return _fail(str(error), error.hint, error.status)
+        case KeyboardInterrupt():
+            return _fail("interrupted", _IN_FLIGHT if name in _WRITERS else "", EXIT_INTERRUPTED)
+        case BrokenPipeError():
+            discard_output()  # the reader has closed the pipe
+            return EXIT_IO
+        case OSError():
+            what = f"{error.filename}: {error.strerror}" if error.filename else str(error)
+            return _fail(what, "", EXIT_IO)
+        case KvnodeError():
+            return _fail(command_line_text(error), hint_for(error), status_for(error))
+        case UnicodeError() if re.search("[\udc80-\udcff]", "".join(words)):
+            hint = "only keys, values and paths may have other bytes"
+            return _fail("an argument is not valid UTF-8", hint, EXIT_ARGS)
+    if name != "diff":
+        raise error
+    sys.excepthook(*sys.exc_info())  # Python would exit with 1, which means "different"
+    return EXIT_DIFF_FAILED
 
 
 def _help(words: list[str]) -> int:
@@ -144,7 +162,13 @@ def _dispatch(name: str, words: list[str]) -> int:
 
 
 def _fail(what: str, hint: str, status: int) -> int:
-    report(f"Error: {what}", hint, is_error=True)
+    # The readers of our output may be gone, because Ctrl-C ends all programs of a pipeline.
+    try:
+        sys.stdout.flush()
+    except BrokenPipeError:
+        discard_output()
+    with suppress(BrokenPipeError):
+        report(f"Error: {what}", hint, is_error=True)
     return status
 
 
@@ -156,11 +180,13 @@ def main() -> None:
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115
-    status = run(sys.argv[1:], program=os.path.basename(sys.argv[0]))
-    if "kvnode.server" in sys.modules:
+    status, by_sigint = _run_to_end(sys.argv[1:], program=os.path.basename(sys.argv[0]))
+    if "kvnode.server" in sys.modules and not by_sigint:
         sys.exit(status)
     # Everything is closed. Shutting down the interpreter would take a sixth of a `kvnode get`.
     with suppress(OSError):
         sys.stdout.flush()
         sys.stderr.flush()
+    if by_sigint:
+        die_of_sigint()
     os._exit(status)

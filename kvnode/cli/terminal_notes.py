@@ -2,7 +2,7 @@
 
 Invariants:
   1. Unless a terminal shows the simple format, nothing here prints, or makes a request.
-  2. A note goes to standard error, and never changes the exit status.
+  2. A note goes to standard error, and changes the exit status only if Ctrl-C interrupts it.
 """
 
 import os
@@ -10,6 +10,7 @@ import sys
 from contextlib import suppress
 
 from kvnode.base.errors import KvnodeError, command_line_text
+from kvnode.cli.fault import EXIT_INTERRUPTED, Fault
 from kvnode.cli.flags import Args
 from kvnode.cli.global_flags import setting
 from kvnode.cli.output.stdio import is_terminal, report
@@ -57,5 +58,7 @@ def note_undo(args: Args, client: Client, key: bytes, range_end: bytes, done: De
             f"{command_line_text(error) or 'interrupted'}",
             f"root can try `kvnode revert {done.revision} --dry-run` on this cluster",
         )
+        if isinstance(error, KeyboardInterrupt):
+            raise Fault("interrupted", EXIT_INTERRUPTED) from None
     else:
         report(f"To undo: {undo_command(args, [done.revision], prefix, digest, atomic=atomic)}")

@@ -14,6 +14,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any
 
+from kvnode.base.system.interrupts import interrupt
 from kvnode.base.system.utf8_mode import PYTHON
 from kvnode.cli.children import witness
 from kvnode.cli.children.signal_relay import DELAY_SECONDS, SignalRelay, forwarded_signals
@@ -54,7 +55,7 @@ class EventCommands:
         with self._running:
             signal.signal(number, previous_handler)
             signal.raise_signal(number)
-        raise KeyboardInterrupt  # A container's first process survives its own signals.
+        interrupt(number)  # A container's first process survives its own signals.
 
 
 @contextmanager

@@ -1,8 +1,8 @@
 """The `bench` commands, which generate load and compare clusters.
 
 Exit status: 0 done; 1 an absolute objective was missed, a response was wrong, or the run failed;
-5 interrupted; 11 regressed; 12 inconclusive; 128 wrong flags, a bad workload, or runs that can't be
-compared.
+5 stopped by SIGTERM; 11 regressed; 12 inconclusive; 128 wrong flags, a bad workload, or runs that
+can't be compared.
 
 Shell completion imports this module, so the functions import kvnode.loadgen only when they run.
 """
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.base.errors import ConfigError, NewerFormatError
 from kvnode.base.files.file_types import is_folder
+from kvnode.base.system.interrupts import interrupt
 from kvnode.cli import global_flags
 from kvnode.cli.fault import (
     EXIT_ARGS,
@@ -421,28 +422,35 @@ def _measure(
     try:
         with ExitStack() as handlers, view, recording(sandboxes, run):
             # From here on a signal only ends the load, so that it can't interrupt the clean-up.
-            _handle_stop_signals(view.stop, handlers)
+            received = _handle_stop_signals(view.stop, handlers)
             measure(sandboxes, run)
             view.say("finishing" if args.keep_keys else "removing the keys")
+        if received:
+            interrupt(received[0])
     finally:
         if run.capacities or any(case.measurements for case in run.cases):
             status = _present(args, LoadTest(run))
         else:
             for text in run.leftovers:
                 report(text)
-    if view.stopped:
-        raise KeyboardInterrupt
     return status
 
 
-def _handle_stop_signals(stop: Callable[[], None], handlers: ExitStack) -> None:
-    """Makes the signals call `stop`, until `handlers` is closed."""
+def _handle_stop_signals(stop: Callable[[], None], handlers: ExitStack) -> list[int]:
+    """Makes the signals call `stop`, until `handlers` is closed. The returned list gets each."""
+    received: list[int] = []
+
+    def on_signal(number: int, _frame: object) -> None:
+        received.append(number)
+        stop()
+
     kinds = [signal.SIGINT, signal.SIGTERM]
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores it
         kinds.append(signal.SIGHUP)
     for kind in kinds:
-        before = signal.signal(kind, lambda *_: stop())
+        before = signal.signal(kind, on_signal)
         handlers.callback(signal.signal, kind, before)
+    return received
 
 
 def _present(args: Args, result: LoadTest) -> int:

@@ -10,6 +10,7 @@ import threading
 import time
 from contextlib import suppress
 
+from kvnode.base.system.interrupts import EXIT_SIGINT, interrupt
 from kvnode.base.system.utf8_mode import PYTHON
 from kvnode.cli.children import lock_guard
 from kvnode.cli.children.lock_guard import RESULT, UPDATE
@@ -93,15 +94,18 @@ def elect(args: Args) -> None:
 
 def _interrupt_on_termination() -> None:
     """Treats SIGTERM and SIGHUP like Ctrl-C, so that the key is deleted. nohup is respected."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, interrupt)
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
-        signal.signal(signal.SIGHUP, signal.default_int_handler)
+        signal.signal(signal.SIGHUP, interrupt)
 
 
 def _execute(command: list[str], held: Lock, grace_seconds: float) -> None:
     """Runs a command under `lock_guard`, and keeps that process informed until it is done."""
 
+    signals: set[int] = set()
+
     def update(received: int = 0, _: object = None) -> None:
+        signals.add(received)
         if channel.fileno() >= 0:  # a signal may also arrive while the lock is released
             with suppress(ConnectionError):
                 held_until = time.monotonic() + held._inner._seconds_left
@@ -131,16 +135,21 @@ def _execute(command: list[str], held: Lock, grace_seconds: float) -> None:
     watchdog.wait()
     if not result:
         lock_guard.kill_orphans(spared=unrelated)
+        if signal.SIGINT in signals:  # It ends a `lock_guard` that has no handlers yet.
+            raise KeyboardInterrupt
         raise Fault("the command was killed, because the process that guards it has died")
     errno, status, was_lost = RESULT.unpack(result)
     if errno:
         raise OSError(errno, os.strerror(errno), command[0])
     if was_lost or not held.held:
         raise Fault("the lock was lost while the command ran", hint=_LOST)
+    # Many programs exit with 130 after Ctrl-C, instead of dying of it.
+    by_sigint = status == -signal.SIGINT or (status == EXIT_SIGINT and signal.SIGINT in signals)
+    cause = KeyboardInterrupt() if by_sigint else None
     if status < 0:
-        raise Fault(f"signal: {signal.strsignal(-status)}", _EXIT_SIGNAL - status)
+        raise Fault(f"signal: {signal.strsignal(-status)}", _EXIT_SIGNAL - status) from cause
     if status:
-        raise Fault(f"exit status {status}", status)
+        raise Fault(f"exit status {status}", status) from cause
 
 
 def _show_key(out: Output, client: Client, key: bytes) -> None:

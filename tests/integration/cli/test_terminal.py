@@ -159,6 +159,15 @@ def test_a_real_terminal(script: Run, url: str, is_piped: bool) -> None:
     assert shown == b"" if is_piped else shown.startswith(b"1\r\nTo undo: ")
 
 
+def test_ctrl_c_while_the_undo_is_prepared(person: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("kvnode.pipeline.planning.delete_undo.undo_of_delete", interrupt)
+    status, out, err = person("del /shop/db/host")
+    assert (status, out) == (5, b"1\n") and "deleted in revision" in err
+
+
 def test_a_restricted_user(person: Run, bare: Run, with_ann: None) -> None:
     assert ok(person("ls /shop --user ann:secret")) == b"/shop/db/  (2 keys)\n"
     assert "permission denied" in person("ls /other --user ann:secret").err

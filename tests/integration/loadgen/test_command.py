@@ -218,7 +218,7 @@ def test_a_signal_leaves_no_keys(node: Node, client: Client, number: int) -> Non
         process.send_signal(number)
         process.send_signal(number)
         assert "node-lease" in process.communicate()[0]
-    assert process.returncode == 5
+    assert process.returncode == (-number if number == signal.SIGINT else 5)
     assert not client.range("", prefix=True).kvs and not client.leases().leases
 
 

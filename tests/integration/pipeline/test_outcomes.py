@@ -239,7 +239,8 @@ def test_a_signal_ends_an_import_with_a_report(store: StoreUnderTest, number: in
         first.take(WAIT_SECONDS)
         tool.send_signal(number)
         told = json.loads(tool.communicate(timeout=WAIT_SECONDS)[0])
-    assert (tool.returncode, told["added"], told["unknown"]) == (INTERRUPTED, len(store.raw()), 0)
+    status = -number if number == signal.SIGINT else INTERRUPTED
+    assert (tool.returncode, told["added"], told["unknown"]) == (status, len(store.raw()), 0)
 
 
 @on_one_store
