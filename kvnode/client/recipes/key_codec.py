@@ -20,6 +20,7 @@ An ordinary put may later add a value that is not JSON. That is read as text.
 import json
 import re
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from typing import NamedTuple, Protocol
@@ -39,6 +40,8 @@ from kvnode.client.recipes.key_types import (
     UNQUOTED_NAME,
     KeyType,
     key_type,
+    runs_for,
+    with_checksum,
 )
 from kvnode.client.recipes.spellings import YAML_WORDS, is_json, is_list, is_literal, spelling_of
 
@@ -47,7 +50,6 @@ _GUESSED_STARTS = frozenset(b"-0123456789[{~tTfFnN")
 """A reader takes a value with any other first byte for text."""
 _may_be_guessed = re.compile(rb"[-0-9\[{~]|(?i:true|false|null)\Z").match
 """It rules out most texts, much faster than the full tests."""
-_BRACKETS_SURELY_GUESSED = 40
 _SLASH = ord("/")
 _PLAIN_ROLES = NAME + ITEM + UNQUOTED_NAME
 """The roles of a part that is a whole name as it stands."""
@@ -192,18 +194,19 @@ class Codec:
     ) -> tuple[bytes, bytes, bytes]:
         """Returns the key, the value and the metadata for the fields of a `Value`.
 
-        kind: it may also be GUESS for text without a type, as in an env file. UNQUOTED stands for
+        kind: it may also be GUESS for text without quotes, as in an env file. UNQUOTED stands for
             any scalar without quotes. An exact codec takes only JSON.
         """
         if self.exact:
             kind = EXACT
-        elif kind == TEXT and data and data[0] not in _GUESSED_STARTS:  # the usual text
-            kind = GUESS
-        else:
-            kind = _kind_to_record(kind, data, runs)
+        elif kind == UNQUOTED:
+            text = data.decode()
+            kind = GUESS if is_literal(text) else spelling_of(text).kind
         parts, roles = path
         needs_metadata = kind != GUESS or roles.strip(NAME)
-        metadata = _metadata(kind, roles, runs) if needs_metadata else b""
+        metadata = _encoded(kind, roles[::-1], runs) if needs_metadata else b""
+        if runs:
+            metadata = with_checksum(metadata, data)
         return self.prefix + b"/".join(parts), data, metadata
 
     def decode(self, entry: Entry) -> tuple[Path, Value]:
@@ -211,6 +214,7 @@ class Codec:
         path = self.path_of(entry.key, entry.metadata)
         if entry.metadata:
             kind, _, runs = key_type(entry.metadata)
+            runs = runs and runs_for(entry.metadata, entry.value)
         else:
             kind, runs = EXACT if self.exact else GUESS, ()
             if self.exact and _BARE_TILDE.search(entry.key, len(self.prefix)):
@@ -226,12 +230,7 @@ class Codec:
     def _kind_to_read(self, recorded: str, data: bytes) -> str:
         """A recorded kind holds only if the value fits it. Errors: UnicodeDecodeError."""
         if recorded == GUESS:
-            if not (data and data[0] in _GUESSED_STARTS and _may_be_guessed(data)):
-                return TEXT
-            text = data.decode()
-            if is_literal(text) or (self.lists == "json" and is_list(text)):
-                return JSON
-            return spelling_of(text).kind if text in YAML_WORDS else TEXT
+            return _guessed_kind(data, self.lists)
         if recorded in (BINARY, TEXT):
             return recorded
         if recorded in (JSON, EXACT):
@@ -260,8 +259,11 @@ class Codec:
             return False  # the usual case needs no parser
         has_sign = False
         json_count = text_count = 0
-        for key, value in ((entry.key, entry.value) for entry in entries if not entry.metadata):
-            if is_json(value):
+        for entry in entries:
+            key, value = entry.key, entry.value
+            if entry.metadata:
+                text_count += key_type(entry.metadata).kind == TEXT
+            elif is_json(value):
                 json_count += 1
                 has_sign |= value.startswith(b'"') or unescape_name(key) != key
             else:
@@ -289,29 +291,32 @@ def unescape_name(name: bytes) -> bytes:
     return name.replace(b"~1", b"/").replace(b"~0", b"~")
 
 
-def _kind_to_record(kind: str, data: bytes, runs: tuple[int, ...]) -> str:
-    """Returns GUESS if a reader would get the value's type right by itself."""
-    if kind == UNQUOTED:
-        text = data.decode()
-        return GUESS if is_literal(text) else spelling_of(text).kind
-    if kind == TEXT:
-        if not _may_be_guessed(data):
-            return GUESS
-        text = data.decode()
-        return TEXT if is_literal(text) or text in YAML_WORDS or is_list(text) else GUESS
-    if kind == JSON:
-        return JSON if runs or not _is_guessed_json(data) else GUESS
-    return kind
+def needed_metadata(metadata: bytes, value: bytes) -> bytes:
+    """Returns the part of the metadata that a reader needs for this value.
+
+    The rest matters only after a later put. For example, the text hunter2 needs none, and the text
+    123456 does. Another program's metadata is returned unchanged.
+    """
+    kind, levels, runs = key_type(metadata)
+    if kind == GUESS:
+        return metadata
+    runs = runs and runs_for(metadata, value)
+    with suppress(UnicodeDecodeError):
+        if kind in (TEXT, JSON) and not runs and _guessed_kind(value) == kind:
+            kind = GUESS
+    return _encoded(kind, levels, runs)
 
 
-def _is_guessed_json(data: bytes) -> bool:
-    """Returns whether a reader takes a list or a map in JSON for one. A deep list stays text."""
-    if not data.startswith(b"["):
-        return data == b"{}"
-    is_shallow = data.count(b"[") + data.count(b"{") <= _BRACKETS_SURELY_GUESSED
-    return is_shallow or is_list(data.decode())
+def _guessed_kind(data: bytes, lists: str = "json") -> str:
+    """Returns the KIND of a value without metadata. Errors: UnicodeDecodeError."""
+    if not (data and data[0] in _GUESSED_STARTS and _may_be_guessed(data)):
+        return TEXT
+    text = data.decode()
+    if is_literal(text) or (lists == "json" and is_list(text)):
+        return JSON
+    return spelling_of(text).kind if text in YAML_WORDS else TEXT
 
 
 @lru_cache(maxsize=1024)
-def _metadata(kind: str, roles: str, runs: tuple[int, ...]) -> bytes:
-    return KeyType(kind, roles[::-1], runs).encode()
+def _encoded(kind: str, levels: str, runs: tuple[int, ...]) -> bytes:
+    return KeyType(kind, levels, runs).encode()

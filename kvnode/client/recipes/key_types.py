@@ -1,10 +1,11 @@
-"""The metadata in which an import records what an export could not guess from a key and its value.
+"""The metadata in which an import records the type of a value, and its place in the document.
 
-The store has only text, so `enabled: no` and `enabled: "no"` both become the value no. A reader
-guesses the type of most values correctly, such as 5432 or true. Those keys have no metadata. The
-others have ASCII, which never holds a value:
+The store has only text, so `enabled: no` and `enabled: "no"` both become the value no. A put keeps
+the metadata, and should act like an edit inside the file's quotes or brackets. So each quoted
+string, list and map is recorded as such. A value without quotes has no metadata if a reader guesses
+its type correctly, as for 5432 or true. Metadata is ASCII, and never holds a value:
 
-    t1 KIND LEVELS [":" RUNS]
+    t1 KIND LEVELS [":" RUNS [CHECKSUM]]
 
 KIND is one letter. It holds only while the value is valid for it, and the value is text otherwise.
 So a later put can't turn into markup.
@@ -27,21 +28,34 @@ that would have a type without quotes, in their order. RUNS counts how many in a
 then how many had none, and so on in turn. A number with an exponent counts too, as one without
 quotes if it came from YAML.
 
+RUNS holds only for the value that CHECKSUM matches. Readers of 0.10 know no CHECKSUM, and need the
+sum of RUNS, so it is written as further runs of length 0. Each of the last eight octal digits of
+the value's CRC-32 is a comma, a zero, and that many more zeros: 2, 0, 1 is ,000,0,00. It is cut off
+at the limit on metadata, and matches if it is the start of the value's own. 0.10 wrote none.
+
 For example, `a.io/scrape: no` in the second item of the list jobs is the key jobs/1/a.io/scrape,
 with the metadata t1b/.i
 """
 
 import re
+import zlib
 from collections.abc import Iterable
 from functools import lru_cache
 from itertools import groupby
 from typing import NamedTuple
 
+from kvnode.base.limits import METADATA_BYTES_MAX
+
 GUESS, TEXT, BINARY, BOOLEAN, NUMBER, NULL, UNQUOTED, JSON, EXACT = "-tybnzujx"
 NAME, CONTINUED, ESCAPED, ITEM, UNQUOTED_NAME = "./eiu"
 ROOTED = "r"
 """In decoded LEVELS, this stands for the final dot."""
-_FORMAT = re.compile(rb"t1([-tybnzujx])([./eiu]*)(?::([0-9]{1,9}(?:,[0-9]{1,9})*+))?")
+_FORMAT = re.compile(
+    rb"""t1 (?P<kind> [-tybnzujx] ) (?P<levels> [./eiu]* )
+    (?: : (?P<runs> [0-9]{1,9} (?:,[1-9][0-9]{0,8})*+ ) (?P<checksum> (?:,0{1,9})*+ ) )?""",
+    re.VERBOSE,
+)
+_CHECKSUM_DIGITS = 8
 
 
 class KeyType(NamedTuple):
@@ -71,11 +85,30 @@ def key_type(metadata: bytes) -> KeyType:
     """Decodes a key's metadata. That of another program counts as none."""
     if not (match := _FORMAT.fullmatch(metadata)):
         return KeyType()
-    runs = tuple(map(int, match[3].split(b","))) if match[3] else ()
-    levels = match[2].decode()
+    runs = tuple(map(int, match["runs"].split(b","))) if match["runs"] else ()
+    levels = match["levels"].decode()
     if levels.endswith(NAME):
         levels = levels[:-1] + ROOTED
-    return KeyType(match[1].decode(), levels, runs)
+    return KeyType(match["kind"].decode(), levels, runs)
+
+
+def with_checksum(metadata: bytes, value: bytes) -> bytes:
+    """Appends CHECKSUM to metadata that ends with RUNS."""
+    room = max(0, METADATA_BYTES_MAX - len(metadata))
+    return metadata + _checksum(value)[:room].removesuffix(b",")
+
+
+def runs_for(metadata: bytes, value: bytes) -> tuple[int, ...]:
+    """Returns RUNS, or () if they were recorded for another value."""
+    match = _FORMAT.fullmatch(metadata)
+    if match and match["runs"] and _checksum(value).startswith(match["checksum"]):
+        return key_type(metadata).runs
+    return ()
+
+
+def _checksum(value: bytes) -> bytes:
+    digits = f"{zlib.crc32(value):0{_CHECKSUM_DIGITS}o}"[-_CHECKSUM_DIGITS:]
+    return b"".join(b",0" + b"0" * int(digit) for digit in digits)
 
 
 def runs_of(are_unquoted: Iterable[bool]) -> tuple[int, ...]:

@@ -66,7 +66,7 @@ class Converter:
         return self._decode(json_number(text) if is_number else YAML_WORDS.get(text, "null"))
 
     def _without_quotes(self, tree: Any, runs: tuple[int, ...]) -> Any:
-        """Applies RUNS, unless a later put has changed the number of the parts that it counts."""
+        """Applies RUNS. 0.10 wrote no checksum, so the number of parts must match too."""
         unquoted = self._unquoted
         if not (runs and unquoted):
             return tree

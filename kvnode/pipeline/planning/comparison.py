@@ -24,6 +24,7 @@ from kvnode.base.limits import PIPELINE_GUARD_BYTES, PIPELINE_REQUESTS_MAX
 from kvnode.base.progress import Progress
 from kvnode.client.client import Client
 from kvnode.client.messages import RangeGuard, prefix_range
+from kvnode.client.recipes.key_codec import needed_metadata
 from kvnode.client.recipes.key_types import key_type
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.changes import Change, Summary, count_changes
@@ -259,8 +260,22 @@ class Comparison:
         typed = [record for record in records if record.metadata]
         if typed and not self.keeps_metadata():
             for record in typed:
-                self._lost_types += key_type(record.metadata).needs_metadata
+                needed = needed_metadata(record.metadata, record.value)
+                self._lost_types += key_type(needed).needs_metadata
                 record.metadata = b""
+
+    def _changes_metadata(self, record: Record, stored: KeyValue) -> bool:
+        """Returns whether a key must be written because its metadata differs from the source's.
+
+        A setting need not be if it reads the same: an import of 0.10 recorded no more than that,
+        and an export drops needless quotes. A copy of stored keys is exact.
+        """
+        if not self.keeps_metadata():
+            return False
+        if not self._target.outline.has_value(record.key):
+            return True
+        value = record.value
+        return needed_metadata(record.metadata, value) != needed_metadata(stored.metadata, value)
 
     def _remark(self, key: bytes, text: str) -> None:
         self._remarks.add(printable(key), text)
@@ -290,7 +305,10 @@ class Comparison:
                     differs = (
                         record.value != stored.value
                         or stored.lease
-                        or (record.metadata != stored.metadata and self.keeps_metadata())
+                        or (
+                            record.metadata != stored.metadata
+                            and self._changes_metadata(record, stored)
+                        )
                     )
                     if differs and not target.skip_existing:
                         changes.append(replacement(stored, record.value, 0, record.metadata))

@@ -95,7 +95,8 @@ def test_a_file_comes_back(store: StoreUnderTest) -> None:
     assert "Warning" not in publish(store)
     assert as_parsers_read(exported(store.client)) == as_parsers_read(VALUES)
     assert store.contents()["/p/password"] == "null" and store.contents()["/p/enabled"] == "no"
-    assert not [key for key in metadata(store) if key.startswith("plain/")]
+    plain = [key for key in metadata(store) if key.startswith("plain/")]
+    assert plain == ["plain/none", "plain/zones"]
     store.run("diff a.yml --prefix /p/ --prune")
 
 
@@ -141,6 +142,11 @@ def test_an_exponent_in_json_is_a_number_for_every_parser(store: StoreUnderTest)
         ("~", "&x", "'&x'"),
         ("2027-03-09", "*x", "'*x'"),
         ("[no]", '["no","x: y","off"]', "\n- 'no'\n- 'x: y'\n- 'off'"),
+        ("[no, off]", '["8080","null"]', "\n- '8080'\n- 'null'"),
+        ("[no, off]", '["no","off"]', "\n- no\n- off"),
+        ("text", "5", "5"),
+        ("!!str text", "5", "'5'"),
+        ("|\n  text", "5", "'5'"),
     ],
 )
 def test_a_later_put_keeps_the_type_only_if_it_fits(
@@ -149,6 +155,64 @@ def test_a_later_put_keeps_the_type_only_if_it_fits(
     publish(store, f"k: {written}")
     store.client.put("/p/k", put)
     assert exported(store.client).removeprefix("k:").strip() == expected.strip()
+
+
+EDITS = {  # a name, with its imported value, the text of a put, and what readers then get
+    "password": ("hunter2", "123456", "123456"),
+    "tag": ("1.10", "1.11", "1.11"),
+    "empty": ("", "null", "null"),
+    "hosts": (["a"], '["a", "b"]', ["a", "b"]),
+    "none": ([], ' [\n  {"a": 1}\n]\n', [{"a": 1}]),
+    "broken": (["a"], "[a, b]", "[a, b]"),
+    "map": ({}, '{"a":1}', {"a": 1}),
+}
+
+
+@on_one_store
+@pytest.mark.parametrize(("name", "sign"), [("a.yml", ":"), ("a.toml", " ="), ("a.json", None)])
+def test_a_put_acts_like_an_edit_inside_the_quotes_or_brackets(
+    store: StoreUnderTest, name: str, sign: str | None
+) -> None:
+    data = {key: imported for key, (imported, _, _) in EDITS.items()}
+    lines = "".join(f"{key}{sign} {json.dumps(value)}\n" for key, value in data.items())
+    write_files(".", {name: lines if sign else json.dumps(data)})
+    store.run(f"import {name} --prefix /p/")
+    store.put({f"/p/{key}": put for key, (_, put, _) in EDITS.items()})
+    expected = {key: read for key, (_, _, read) in EDITS.items()}
+    with store.client.mirror("/p/") as mirror:
+        assert mirror.nested() == expected
+    assert yaml.safe_load(exported(store.client)) == expected
+    store.run("export --prefix /p/ --output out.json")
+    assert json.loads(Path("out.json").read_text()) == expected
+
+
+@on_one_store
+def test_an_import_removes_the_quotes_that_an_edit_has_added(store: StoreUnderTest) -> None:
+    publish(store, "k: [no, off]")
+    store.client.put("/p/k", '["yes","on"]')
+    assert exported(store.client) == "k:\n- 'yes'\n- 'on'\n"
+    publish(store, "k: [yes, on]")
+    assert exported(store.client) == "k:\n- yes\n- on\n"
+
+
+@on_one_store
+def test_what_0_10_imported_is_no_drift(store: StoreUnderTest) -> None:
+    values = {"/p/a": "x", "/p/b": '["x"]', "/p/c": "{}", "/p/d": '["no"]', "/p/e/f": "x"}
+    store.client.publish(values, metadata={"/p/d": "t1j:0,1", "/p/e/f": "t1-/"})
+    revision = store.revision
+    publish(store, "{a: 'x', b: [x], c: {}, d: [no], e/f: 'x'}")
+    assert store.revision == revision
+    publish(store, "{a: 'y', b: [x], c: {}, d: [no], e/f: 'x'}")
+    assert metadata(store) == {"a": b"t1t", "d": b"t1j:0,1", "e/f": b"t1-/"}
+
+
+@on_one_store
+def test_a_copy_of_stored_keys_brings_all_their_metadata(store: StoreUnderTest) -> None:
+    store.put({"/p/a": "x"})
+    write_files(".", {"a.yml": "a: 'x'"})
+    store.run("import a.yml --prefix /new/")
+    store.run(f"import --source-endpoints {store.url} --source-prefix /new/ --prefix /p/")
+    assert metadata(store) == {"a": b"t1t"}
 
 
 @on_one_store
@@ -215,7 +279,7 @@ def test_the_name_of_an_open_file_gives_the_format(store: StoreUnderTest) -> Non
 
 @on_etcd
 def test_etcd_is_told_what_it_loses(store: StoreUnderTest) -> None:
-    printed = publish(store, "{a: no, b: '5', c: 5, d: text}")
+    printed = publish(store, "{a: no, b: '5', c: 5, d: text, e: 'text', f: [a], g: {}}")
     assert "2 of the values would not come back" in printed and "--exact" in printed
     store.run("diff a.yml --prefix /p/")
     assert "Warning" not in publish(store, "{b: '5', c/d: [1]}", "--exact --lists numbered")

@@ -7,8 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvnode.base.limits import METADATA_BYTES_MAX
 from kvnode.client.recipes import key_types
-from kvnode.client.recipes.key_codec import TOP, Codec, Value
+from kvnode.client.recipes.key_codec import TOP, Codec, Value, needed_metadata
 from kvnode.client.recipes.nested_data import nest
 
 FORMAT_OF_0_9 = re.compile(rb"|t1[-tybnzujx][./eiu]*(:[0-9,]+)?")
@@ -75,3 +76,42 @@ def test_a_first_slash_comes_back_only_where_it_gives_the_same_key(
     path = writer.child(writer.child(TOP, b"/api"), b"v1")
     *_, metadata = writer.encode(path, key_types.TEXT, b"x")
     assert reader.names(reader.path_of(key, metadata)) == names
+
+
+def list_with_runs(runs: tuple[int, ...]) -> SimpleNamespace:
+    codec = Codec(b"/p/")
+    return entry(*codec.encode(codec.child(TOP, b"a"), key_types.JSON, b'["no","off"]', runs))
+
+
+def test_the_stored_form_of_a_checksum() -> None:
+    assert list_with_runs((0, 2)).metadata == b"t1j:0,2,0,0000,0000000,00000000,00,000,00,0000"
+
+
+@pytest.mark.parametrize("count", [2, 100, 124, 125, 126])
+def test_a_checksum_fits_wherever_the_runs_do_and_adds_nothing_to_their_sum(count: int) -> None:
+    stored = list_with_runs((1,) * count)
+    assert len(stored.metadata) <= METADATA_BYTES_MAX
+    assert FORMAT_OF_0_9.fullmatch(stored.metadata)
+    assert sum(map(int, stored.metadata.removeprefix(b"t1j:").split(b","))) == count
+    assert Codec(b"/p/").decode(stored)[1].runs == (1,) * count
+
+
+@pytest.mark.parametrize(
+    ("metadata", "value", "needed"),
+    [
+        (b"t1t", b"hunter2", b""),
+        (b"t1t", b"123456", b"t1t"),
+        (b"t1t", b"1\xff", b"t1t"),
+        (b"t1t/.i", b"a", b"t1-/.i"),
+        (b"t1j", b'["a","b"]', b""),
+        (b"t1j", b'["a", "b"]', b"t1j"),
+        (b"t1j", b"{}", b""),
+        (b"t1j", b'{"a":1}', b"t1j"),
+        (b"t1b", b"True", b"t1b"),
+        (list_with_runs((0, 2)).metadata, b'["no","off"]', b"t1j:0,2"),
+        (list_with_runs((0, 2)).metadata, b'["yes","on"]', b""),
+        (b"another program's", b"a", b"another program's"),
+    ],
+)
+def test_needed_metadata(metadata: bytes, value: bytes, needed: bytes) -> None:
+    assert needed_metadata(metadata, value) == needed
