@@ -3,6 +3,7 @@
 For `kvnode render`, read `rendered_files` first. For `kvnode exec`, read `variables`.
 
 key_feed         a mirror that gives whole revisions
+typed_json       turns a revision into a JSON document
 template         turns a revision into the text of a file
 template_files   holds the files of a template, so that an edit has no effect until SIGHUP
 conversions      the filters `bool`, `int` and others, which refuse bad input

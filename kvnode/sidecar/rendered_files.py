@@ -16,13 +16,13 @@ import logging
 import os
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from errno import EBUSY
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from kvnode.base.backoff import Backoff
 from kvnode.base.errors import CallerError, UnavailableError
@@ -41,8 +41,8 @@ from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.recipes.mirror import REFRESH_SECONDS
 from kvnode.client.recipes.mirror_cache import Contents
 from kvnode.client.recipes.shell_command import CommandError, run_action, run_check
+from kvnode.client.results import KeyValue
 from kvnode.sidecar.key_feed import KeyFeed
-from kvnode.sidecar.template import Template
 
 PLACEHOLDER = re.compile(r"\{file([0-9]*)\}")
 BACKOFF = Backoff(1.0, 30.0)
@@ -51,13 +51,19 @@ BACKOFF = Backoff(1.0, 30.0)
 _log = logging.getLogger("kvnode")
 
 
-async def render_text(template: Template, feed: KeyFeed, contents: Contents) -> bytes:
+class Renderer(Protocol):
+    """Turns keys into the contents of a file: a `Template`, or `TypedJson`. Errors: CallerError."""
+
+    def render(self, prefix: bytes, kvs: Collection[KeyValue]) -> bytes: ...
+
+    def read_again(self) -> Renderer: ...
+
+
+async def render_text(template: Renderer, feed: KeyFeed, contents: Contents) -> bytes:
     """Renders what `feed.take` has returned. Errors: CallerError."""
     data = await in_thread(partial(template.render, feed.prefix, contents.kvs))
     if not data.strip() and not feed.allow_empty:
-        raise CallerError(
-            f"{template.path}: the result is empty; pass --allow-empty if that is right"
-        )
+        raise CallerError(f"{template}: the result is empty; pass --allow-empty if that is right")
     return data
 
 
@@ -78,7 +84,7 @@ class RenderedFiles:
     mode: None keeps a file's mode, or gives a new file 0600.
     """
 
-    templates: dict[Path, Template]
+    templates: dict[Path, Renderer]
     check: str
     reload: str
     seconds: float
@@ -110,9 +116,7 @@ class RenderedFiles:
     def read_templates(self) -> None:
         """Reads all templates again. If one is invalid, it logs that, and keeps all old ones."""
         try:
-            self.templates = {
-                path: Template(old.path, old.exact) for path, old in self.templates.items()
-            }
+            self.templates = {path: old.read_again() for path, old in self.templates.items()}
         except CallerError as error:
             _log.error("Error: %s; the earlier templates stay in use until the next SIGHUP", error)
 

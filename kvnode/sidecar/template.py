@@ -232,6 +232,13 @@ class Template:
         except Exception as error:
             raise self._explain(error, str(error)) from None
 
+    def __str__(self) -> str:
+        return self.path
+
+    def read_again(self) -> Template:
+        """Returns the template as its files are now. Errors: CallerError."""
+        return Template(self.path, self.exact)
+
     def render(self, prefix: bytes, kvs: Collection[KeyValue]) -> bytes:
         """Returns the file's contents. Errors: CallerError, which names the line and the key."""
         codec = Codec(prefix, self.exact)

@@ -32,7 +32,7 @@ from kvnode.client.async_client import AsyncClient
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.messages import as_folder
-from kvnode.client.recipes.key_codec import Codec
+from kvnode.client.recipes.key_codec import LIST_FORMS, Codec
 from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
 from kvnode.client.recipes.shell_command import reap_orphans
 from kvnode.sidecar.key_feed import KeyFeed
@@ -55,11 +55,25 @@ def _mode(text: str) -> int:
     return int(text, 8)
 
 
+def _list_form(text: str) -> str:
+    if text not in LIST_FORMS:
+        raise ValueError("must be json, numbered or padded")
+    return text
+
+
 @client_command(
-    "TEMPLATE FILE [TEMPLATE FILE]...",
+    "TEMPLATE FILE [TEMPLATE FILE]... | --json FILE",
     Flag("prefix", "The folder of keys to read", default=None, metavar="PREFIX"),
+    switch("json", "Write the keys as a JSON document with their types, without a template"),
     _ALLOW_EMPTY,
     _EXACT,
+    Flag(
+        "lists",
+        "For --json on etcd: the --lists of the import  [json]",
+        default=None,
+        metavar="FORM",
+        parse=_list_form,
+    ),
     switch("allow-stale", "If the store is down, keep the files, warn, and exit with 0"),
     switch("follow", "Keep running, and render again after each change"),
     Flag("check", "Shell command that must accept the new contents, in {file}", metavar="CHECK"),
@@ -73,7 +87,11 @@ def _mode(text: str) -> int:
     ),
 )
 def render(args: Args) -> None:
-    """Writes files from Jinja2 templates and the keys under a prefix.
+    """Writes the keys under a prefix to files, as typed JSON or through Jinja2 templates.
+
+    # Keep a JSON file of settings current, and tell the program about each change
+    kvnode render --json settings.json --prefix /shop/ --follow \\
+        --reload 'systemctl reload shop'
 
     # Try a template, and print the result
     kvnode render nginx.conf.j2 - --prefix /web/
@@ -81,6 +99,9 @@ def render(args: Args) -> None:
     # Keep a file current, check each version, and reload the program
     kvnode render nginx.conf.j2 /etc/nginx/nginx.conf --prefix /web/ --follow \\
         --check 'nginx -t -c {file}' --reload 'nginx -s reload'
+
+    With --json, /shop/db/port with the value 5432 becomes {"db": {"port": 5432}}. Each value has
+    the type that it had in its imported file.
 
     With `--prefix /web/`, `{{ key("db/host") }}` in a template becomes the value of /web/db/host.
     `key("port", 80)` has a default. A template can also call `keys("servers")`, `folders("sites")`,
@@ -91,13 +112,21 @@ def render(args: Args) -> None:
     and share one --check and one --reload, which name them {file1}, {file2} and so on. After a
     failure, all files stay as they were.
     """
-    from kvnode.sidecar.rendered_files import RenderedFiles, render_text
-    from kvnode.sidecar.template import Template
+    from kvnode.sidecar.rendered_files import RenderedFiles, Renderer, render_text
 
     sources, paths = _templates_and_files(args)
+    _check_outputs(args, paths)
     _check_placeholders(args, len(paths))
     prefix = as_folder(_prefix_flag(args))
-    templates = [Template(source, args.exact) for source in sources]
+    templates: list[Renderer]
+    if args.json:
+        from kvnode.sidecar.typed_json import TypedJson
+
+        templates = [TypedJson(args.exact, args.lists or "json")]
+    else:
+        from kvnode.sidecar.template import Template
+
+        templates = [Template(source, args.exact) for source in sources]
     files = RenderedFiles(
         dict(zip(map(Path, paths), templates, strict=True)),
         check=args.check,
@@ -134,18 +163,27 @@ def render(args: Args) -> None:
 
 
 def _templates_and_files(args: Args) -> tuple[list[str], list[str]]:
+    if args.json:
+        [file] = positional(args, 1, "render --json takes the file to write, and no template")
+        return [], [parse_output_path(file)]
+    if args.lists:
+        raise Fault("--lists needs --json, because a template sees only keys", EXIT_ARGS)
     templates = args.positional[::2]
     files = list(map(parse_output_path, args.positional[1::2]))
     if not files or len(templates) != len(files):
         raise Fault(
             "render takes a template and the file to write, or several such pairs",
             EXIT_ARGS,
-            "the file - prints the result",
+            "the file - prints the result, and --json FILE needs no template",
         )
     read = set(map(os.path.realpath, templates))
     written = set(map(os.path.realpath, files))
     if len(written) < len(files) or read & written:
         raise Fault("the templates and their results must all be different files", EXIT_ARGS)
+    return templates, files
+
+
+def _check_outputs(args: Args, files: list[str]) -> None:
     for file in files:
         if file.endswith((".j2", ".jinja", ".jinja2")):  # as after `render *.j2`
             raise Fault(
@@ -156,11 +194,10 @@ def _templates_and_files(args: Args) -> tuple[list[str], list[str]]:
     needs_file = args.follow or args.check or args.reload or args.allow_stale or args.mode
     if STDOUT in files and (needs_file or len(files) > 1):
         raise Fault(
-            "- prints one template once, so it excludes other files, --follow, --check, "
+            "- prints one result once, so it excludes other files, --follow, --check, "
             "--reload, --mode and --allow-stale",
             EXIT_ARGS,
         )
-    return templates, files
 
 
 def _check_placeholders(args: Args, file_count: int) -> None:

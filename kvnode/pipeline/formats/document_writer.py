@@ -8,14 +8,13 @@ type.
 import re
 from collections.abc import Iterable
 
-import msgspec
 import yaml
-from msgspec import Raw
 
 from kvnode.client.recipes.key_codec import Codec, Entry
 from kvnode.client.recipes.nested_data import Converter, nest
 from kvnode.pipeline.formats.tree import STRING, kind_of
 from kvnode.pipeline.formats.yaml_files import ODD_SPACE_AS_SYNTAX
+from kvnode.sidecar.typed_json import encode_json
 
 _TYPED_FOR_RUBY = re.compile(
     r"null|true|false|:.*|[-+]?(?:0[xb][0-9a-f_,]++|\.e[-+][0-9]++)", re.IGNORECASE | re.DOTALL
@@ -58,7 +57,6 @@ _Dumper.add_representer(_Unquoted, _Dumper.represent_literal)
 def encode_document(entries: Iterable[Entry], codec: Codec, format: str) -> bytes:
     """Encodes sorted keys. Errors: NestingError."""
     if format == "json":
-        root = nest(entries, codec, Converter(number=Raw))
-        return msgspec.json.format(msgspec.json.encode(root)) + b"\n"
+        return encode_json(entries, codec)
     root = nest(entries, codec, Converter(_Number, _Unquoted))
     return yaml.dump(root, Dumper=_Dumper, allow_unicode=True, encoding="utf-8", sort_keys=False)
