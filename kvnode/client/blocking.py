@@ -172,6 +172,10 @@ class Mirror(MirrorView, _OpenResource[AsyncMirror]):
             self, self._run(partial(_call, self._inner.changes, timeout)).__anext__
         )
 
+    @same_help(AsyncMirror.wait_for_revision)
+    def wait_for_revision(self, revision: int, timeout: float | None = None) -> None:
+        self._run(partial(self._inner.wait_for_revision, revision, timeout))
+
     def _source(self) -> AsyncMirror:
         self._follow_fork()
         return self._inner

@@ -20,6 +20,14 @@ async def write(client: kvnode.AsyncClient, lock: kvnode.AsyncLock | kvnode.Asyn
     await client.put("a", "1", guard="the lock's name")
 """
 """Its last line is wrong. Without that error, pyright has not found kvnode's types."""
+MAPPINGS = """
+import kvnode
+
+def read(mirror: kvnode.Mirror | kvnode.AsyncMirror) -> list[bytes]:
+    copy = mirror.copy()
+    print(copy["a"], copy.get("a"), copy.pop("a"), mirror["a"], mirror.get("a"), "a" in mirror)
+    return sorted(copy) + sorted(mirror) + sorted(copy.keys())
+"""
 
 
 def program_of(page: Path) -> str:
@@ -41,6 +49,7 @@ def test_the_examples_pass_pyright(tmp_path: Path) -> None:
             (tmp_path / f"{'_'.join(page.relative_to(ROOT).parts)}.py").write_text(program)
     assert "guard=lock" in (tmp_path / "README.md.py").read_text()
     (tmp_path / "guards.py").write_text(GUARDS)
+    (tmp_path / "mappings.py").write_text(MAPPINGS)
     done = subprocess.run(
         [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable, "."],
         cwd=tmp_path,

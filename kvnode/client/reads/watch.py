@@ -75,7 +75,7 @@ class WatchStream:
     """
 
     def __init__(self, link: Link, timeout: float | None = None, shared: bool = True) -> None:
-        self._shared = shared
+        self.shared = shared
         self.link = link
         self.timeout = timeout
         self._watches: WeakValueDictionary[int, AsyncWatch] = WeakValueDictionary()
@@ -123,7 +123,7 @@ class WatchStream:
             # A newer watch may still lack old events, and would skip them when it resumes.
             # A watch certainly existed if the store has changed since it was created, or if it is
             # the only one that can have asked.
-            if watch.created_at is not None and (watch.created_at < revision or not self._shared):
+            if watch.created_at is not None and (watch.created_at < revision or not self.shared):
                 watch._on_progress(revision)
 
     def _on_stopped(self, task: asyncio.Task[None]) -> None:
@@ -366,6 +366,23 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
     def _put_back(self, events: list[Event]) -> None:
         """Undoes a `take` whose caller was interrupted."""
         self._events.extendleft(reversed(events))
+
+    def _request_progress(self) -> None:
+        """Makes `revision` advance soon, even without events. Repeat the call until it has.
+
+        The first call moves the watch to a stream of its own. On a shared one, the response might
+        be for an earlier request, and etcd sends none while any watch starts in the future.
+        """
+        # A large revision that is arriving may fill the memory that the node allows this client,
+        # and the node would then refuse further requests.
+        if not self.connected or self._partial:
+            return
+        if self._stream.shared:
+            self._leave()
+            self._stream = WatchStream(self._link, self._stream.timeout, shared=False)
+            self._stream.add(self)
+        else:
+            self._stream.request_progress()
 
     async def _resolve_start(self) -> None:
         """Turns "from now" into a revision."""

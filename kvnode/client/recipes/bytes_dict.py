@@ -65,7 +65,8 @@ class _Values(_ShortView, ValuesView[bytes]):
         return super().__contains__(as_bytes(value))
 
 
-class BytesDict(MutableMapping[Data, bytes]):
+# With Data as the type of keys, type checkers would refuse `sorted`. With bytes, `get("/a")`.
+class BytesDict(MutableMapping[Any, bytes]):
     """Like a dict of bytes to bytes, but it treats a str as its UTF-8 encoding.
 
     Errors: TypeError for a key or a value that is neither bytes nor a str. ValueError for looking

@@ -22,10 +22,12 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from operator import attrgetter
 from typing import Any, Self, overload
 from weakref import WeakSet
 
+from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, CompactedError, StoreReplacedError, UnavailableError
 from kvnode.client.arguments import public
@@ -53,9 +55,11 @@ REFRESH_SECONDS = 600.0
 """A cache is written this often without a change, to record that it is still current."""
 MISSED_KEYS_MAX = 10_000
 """The maximum number of keys, created and deleted between two reads, that a reader is told of."""
+PROGRESS_BACKOFF = Backoff(0.01, 1.0)
+"""The pauses between the progress requests of a wait. Most waits end with an event before that."""
 
 
-class MirrorView(Mapping[Data, bytes]):
+class MirrorView(Mapping[bytes, bytes]):
     """The methods that read a mirror. They are the same with and without asyncio."""
 
     def _source(self) -> AsyncMirror:
@@ -75,7 +79,7 @@ class MirrorView(Mapping[Data, bytes]):
 
     @property
     def revision(self) -> int:
-        """The revision of the last change that was applied."""
+        """The revision that the mirror shows. It includes every change up to this one."""
         return self._source()._revision
 
     @property
@@ -213,6 +217,7 @@ class AsyncMirror(MirrorView, AsyncResource):
         self._task: asyncio.Task[None] | None = None
         self._started = asyncio.Event()  # the first attempt to follow the store has ended
         self._changed = asyncio.Event()  # since `_take`
+        self._advanced = asyncio.Event()  # wakes `wait_for_revision`
         self._current_at = 0.0  # when the contents were last known to be current
         self._stale = False
         self._cache = cache
@@ -258,6 +263,45 @@ class AsyncMirror(MirrorView, AsyncResource):
             reader._end()
         return reader
 
+    async def wait_for_revision(self, revision: int, timeout: float | None = None) -> None:
+        """Waits until the mirror shows a revision, or a later one. Use it to read your own write:
+
+            mirror.wait_for_revision(client.put("/shop/vat", "21").revision)
+
+        revision: any revision of the store, even one that changed no key with the mirror's prefix.
+        timeout: how many seconds to wait, also during an outage. None uses the client's timeout.
+
+        Errors: TimeoutError. CallerError if the mirror is closed before it shows the revision.
+        """
+        if revision < 0:
+            raise ValueError(f"revision must be 0 or more, not {revision}")
+        self._loaded()
+        seconds = self._watches.timeout if timeout is None else timeout
+        try:
+            async with asyncio.timeout(seconds):
+                for step in count():
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(PROGRESS_BACKOFF.limit(step)):
+                            return await self._wait_shown(revision)
+                    if self._watch is not None:
+                        self._watch._request_progress()
+        except TimeoutError:
+            raise TimeoutError(
+                f"the mirror did not reach revision {revision} within {seconds} s"
+            ) from None
+
+    async def _wait_shown(self, revision: int) -> None:
+        while True:
+            if self._watch is not None and self._watch.connected:
+                # Each event that the watch has delivered was applied in the same turn of the loop.
+                self._revision = max(self._revision, self._watch.revision)
+            if self._revision >= revision and not self._stale:  # a cache may be of another history
+                return
+            self._link.check_open()
+            if self._task is None or self._task.done():
+                raise CallerError(f"the mirror is closed, so it can't reach revision {revision}")
+            await wait_next(self._advanced)
+
     # --- following the store ----------------------------------------------------------------------
 
     def _start(self, loaded: Header | None) -> None:
@@ -281,6 +325,7 @@ class AsyncMirror(MirrorView, AsyncResource):
 
     def _on_stopped(self, _: object) -> None:
         self._started.set()
+        self._advanced.set()
         if self._saver is not None and not self._saver.cancelling():
             self._saver.cancel()
         for reader in list(self._readers):
@@ -292,6 +337,7 @@ class AsyncMirror(MirrorView, AsyncResource):
         self._link = watches.link
         self._kvs = {key: kv for key, kv in self._kvs.items() if kv is not None}
         self._changed = asyncio.Event()
+        self._advanced = asyncio.Event()
         self._cache_write = None
         for reader in self._readers:
             reader._on_fork()
@@ -304,8 +350,8 @@ class AsyncMirror(MirrorView, AsyncResource):
         while True:
             try:
                 loaded = loaded or await self._load()
-                self._watch = AsyncWatch(
-                    self._watches, self._key, self._range_end, self._revision + 1, metadata=True
+                self._watch = _MirrorWatch(
+                    self._watches, self._key, self._range_end, self._revision + 1, self._advanced
                 )
                 self._watch._record_header(loaded)
                 async with self._watch:
@@ -375,6 +421,7 @@ class AsyncMirror(MirrorView, AsyncResource):
             reader._add(events)
         self._current_at = time.time()
         self._changed.set()
+        self._advanced.set()
 
     # --- the cache --------------------------------------------------------------------------------
 
@@ -426,6 +473,20 @@ class AsyncMirror(MirrorView, AsyncResource):
             if not self._stale:
                 cache.save(self._take())  # no thread can start while Python exits
             raise
+
+
+class _MirrorWatch(AsyncWatch):
+    """Sets `advanced` at each progress notification."""
+
+    def __init__(
+        self, stream: WatchStream, key: bytes, range_end: bytes, start: int, advanced: asyncio.Event
+    ) -> None:
+        super().__init__(stream, key, range_end, start, metadata=True)
+        self._advanced = advanced
+
+    def _on_progress(self, revision: int) -> None:
+        super()._on_progress(revision)
+        self._advanced.set()
 
 
 def _deletion(key: bytes, revision: int) -> Event:
