@@ -14,12 +14,12 @@ import sys
 import time
 import uuid
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from errno import EADDRINUSE
 from os import getpid, strerror
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import NamedTuple
 
 import pytest
 
@@ -32,11 +32,44 @@ STARTS_MAX = 3
 """Another program may take a free port before the node binds it."""
 
 
-class Node(NamedTuple):
-    """The endpoints of a running node: `url` serves etcd's API, and `native_url` is tcp://."""
+class Node:
+    """The node of a test. Stop it and start it again to test an outage, from any thread."""
 
-    url: str
-    native_url: str
+    def __init__(self, url: str, native_url: str, process: _Process | None = None) -> None:
+        self.url = url
+        """The endpoint that serves etcd's API."""
+        self.native_url = native_url
+        """The tcp:// endpoint."""
+        self._process = process
+
+    def __repr__(self) -> str:
+        return f"<kvnode.testing.Node {self.url} {self.native_url}>"
+
+    def stop(self) -> None:
+        """Stops the node, and waits until it has exited. Its data stays. Idempotent.
+
+        Errors: RuntimeError for the node of --kvnode-url.
+        """
+        self._own_process().stop()
+
+    def start(self) -> None:
+        """Starts the node with its data and endpoints, and waits until it is ready. Idempotent.
+
+        Errors: RuntimeError for the node of --kvnode-url, or with the log if it does not start.
+        """
+        self._own_process().start()
+
+    def restart(self) -> None:
+        """Calls `stop`, and then `start`. Errors: RuntimeError, as for those."""
+        self.stop()
+        self.start()
+
+    def _own_process(self) -> _Process:
+        if self._process is None:
+            raise RuntimeError(
+                "a test can't stop or start the node of --kvnode-url: run it without that option"
+            )
+        return self._process
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -78,8 +111,9 @@ def kvnode_prefix(kvnode_node: Node) -> Iterator[str]:
     """A prefix for one test: "/kvnode-tests/RANDOM/". The keys below it are deleted afterwards."""
     prefix = f"/kvnode-tests/{uuid.uuid4().hex}/"
     yield prefix
-    with kvnode.connect(kvnode_node.native_url) as client:
-        client.delete(prefix, prefix=True)
+    if kvnode_node._process is None:  # a temporary node may be stopped, and is removed anyway
+        with kvnode.connect(kvnode_node.native_url) as client:
+            client.delete(prefix, prefix=True)
 
 
 @pytest.fixture
@@ -94,7 +128,7 @@ def kvnode_client(kvnode_node: Node) -> Iterator[kvnode.Client]:
 def temporary_node(*flags: str) -> Iterator[Node]:
     """Runs a node on free loopback ports, and removes it with its data at the end of the block.
 
-    The node ignores KVNODE_* and ETCD_* variables, and never outlives the calling thread.
+    The node ignores KVNODE_* and ETCD_* variables, and never outlives this process.
 
     flags: more flags of `kvnode serve`.
 
@@ -104,29 +138,30 @@ def temporary_node(*flags: str) -> Iterator[Node]:
         raise RuntimeError(
             "a node runs only on Linux: start one in a container, and run pytest --kvnode-url URL"
         )
-    for _ in range(STARTS_MAX):
+    for starts_left in reversed(range(STARTS_MAX)):
+        client, native, peer = _free_addresses(3)
+        url, native_url = f"http://{client}", f"tcp://{native}"
         with TemporaryDirectory(prefix="kvnode-") as folder:
-            log = Path(folder, "log")
-            client, native, peer = _free_addresses(3)
-            node = Node(f"http://{client}", f"tcp://{native}")
             own_flags = (
                 *("--data-dir", f"{folder}/data"),
                 *("--wal-segment-bytes", "4MiB"),
                 *("--gateways", "1"),
-                *("--listen-client-urls", node.url),
-                *("--advertise-client-urls", node.url),
-                *("--listen-zmq-urls", node.native_url),
+                *("--listen-client-urls", url),
+                *("--advertise-client-urls", url),
+                *("--listen-zmq-urls", native_url),
                 *("--listen-peer-urls", f"http://{peer}"),
                 *("--initial-advertise-peer-urls", f"http://{peer}"),
             )
-            with _process(log, *own_flags, *flags, "--log-level", "info") as process:
-                if _wait_ready(process, log):
-                    yield node
-                    return
-            text = log.read_text(errors="replace")
-        if strerror(EADDRINUSE) not in text:
-            break
-    raise RuntimeError(f"the kvnode node did not start:\n{text}")
+            process = _Process(Path(folder, "log"), *own_flags, *flags, "--log-level", "info")
+            with closing(process):
+                try:
+                    process.start()
+                except RuntimeError as error:
+                    if starts_left and strerror(EADDRINUSE) in str(error):
+                        continue
+                    raise
+                yield Node(url, native_url, process)
+                return
 
 
 def _free_addresses(count: int) -> list[str]:
@@ -135,24 +170,50 @@ def _free_addresses(count: int) -> list[str]:
         return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in held]
 
 
-@contextmanager
-def _process(log: Path, *flags: str) -> Iterator[subprocess.Popen[bytes]]:
-    with log.open("wb") as output:
-        process = subprocess.Popen(
-            [sys.executable, "-P", "-m", "kvnode.server.dev", str(getpid()), *flags],
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            start_new_session=True,
-        )
-    try:
-        yield process
-    finally:
-        process.terminate()
-        try:
-            process.wait(STOP_SECONDS)
-        finally:
-            process.kill()
+class _Process:
+    """The process of a node, which can be stopped and started until it is closed."""
+
+    def __init__(self, log: Path, *flags: str) -> None:
+        self._log = log
+        self._command = [sys.executable, "-P", "-m", "kvnode.server.dev", str(getpid()), *flags]
+        self._running: subprocess.Popen[bytes] | None = None
+        # The kernel kills a node when the thread that started it ends. The caller's may be a timer,
+        # so one thread of our own does all starts and stops. That also keeps them in order.
+        self._thread = ThreadPoolExecutor(1, "kvnode-testing")
+
+    def start(self) -> None:
+        self._thread.submit(self._start).result()
+
+    def stop(self) -> None:
+        self._thread.submit(self._stop).result()
+
+    def close(self) -> None:
+        with self._thread:
+            self.stop()
+
+    def _start(self) -> None:
+        if self._running is not None and self._running.poll() is None:
+            return
+        with self._log.open("wb") as output:
+            self._running = subprocess.Popen(
+                self._command,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
+        if not _wait_ready(self._running, self._log):
+            self._stop()
+            text = self._log.read_text(errors="replace")
+            raise RuntimeError(f"the kvnode node did not start:\n{text}")
+
+    def _stop(self) -> None:
+        if self._running is not None:
+            self._running.terminate()
+            try:
+                self._running.wait(STOP_SECONDS)
+            finally:
+                self._running.kill()
 
 
 def _wait_ready(process: subprocess.Popen[bytes], log: Path) -> bool:

@@ -6,11 +6,12 @@ import shutil
 import socket
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import pytest
 
-from kvnode import connect, pipeline, testing
+from kvnode import UnavailableError, connect, pipeline, testing
 from tests.support.clients.http_requests import ask
 from tests.support.servers.node import ROOT, Node
 from tests.support.servers.process import free_ports
@@ -80,6 +81,32 @@ def test_each_test_of_an_application_gets_an_empty_node(tmp_path: Path) -> None:
     said = run_application_tests(tmp_path)
     assert "2 passed" in said
     assert not list(tmp_path.glob("kvnode-*"))
+
+
+@pytest.mark.slow(seconds=10)
+def test_an_application_can_test_an_outage() -> None:
+    with testing.temporary_node() as node, connect(node.native_url, 60) as client:
+        client.put("a", "1")
+        mirror = client.mirror()
+        node.stop()
+        node.stop()
+        with pytest.raises(UnavailableError):
+            client.get("a", timeout=0.05)
+        starter = threading.Thread(target=node.start)  # the node must outlive this thread
+        starter.start()
+        starter.join()
+        node.start()
+        mirror.wait_for_revision(client.put("b", "2").revision)
+        assert mirror == {"a": "1", "b": "2"}
+        node.restart()
+        assert client.get("b").value == b"2"
+    with connect(node.url, 0.05) as client, pytest.raises(UnavailableError):
+        client.get("a")
+
+
+def test_a_node_that_already_ran_is_not_stopped() -> None:
+    with pytest.raises(RuntimeError, match="--kvnode-url"):
+        testing.Node("http://127.0.0.1:1", "tcp://127.0.0.1:1").stop()
 
 
 @pytest.mark.slow(seconds=10)
