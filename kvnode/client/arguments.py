@@ -32,6 +32,7 @@ from kvnode.client.messages import (
 from kvnode.client.misuse import FiniteStream
 from kvnode.client.results import GrantResult, LeaseStatus
 from kvnode.client.shared_docstrings import complete_help
+from kvnode.client.type_hints import annotator
 
 Check = Callable[[Any], Any]
 """Returns the value to use in place of an argument. Errors: TypeError, ValueError."""
@@ -277,7 +278,10 @@ def public[T](target: T) -> T:
     def call_stream(*args: Any, **kwargs: Any) -> FiniteStream:
         return FiniteStream(call(*args, **kwargs))
 
+    wrapper: Any
     if isasyncgenfunction(function):
-        return cast(T, wraps(function)(call_stream))
-    wrapper = wraps(function)(call_async if iscoroutinefunction(function) else call)
+        wrapper = wraps(function)(call_stream)
+    else:
+        wrapper = wraps(function)(call_async if iscoroutinefunction(function) else call)
+    wrapper.__annotate__ = annotator(function)
     return cast(T, wrapper)

@@ -12,9 +12,12 @@ from __future__ import annotations
 import asyncio
 import warnings
 import weakref
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from os import PathLike
+from typing import TYPE_CHECKING, Any, NoReturn, Self
 
+from kvnode.base.text.times import When
 from kvnode.client.arguments import public
 from kvnode.client.credentials import Credentials, Login, Token
 from kvnode.client.endpoints import endpoints_in_environment, parse_endpoints
@@ -24,20 +27,16 @@ from kvnode.client.operations.auth import AuthOperations
 from kvnode.client.operations.cluster import ClusterOperations
 from kvnode.client.operations.keys import KeyOperations
 from kvnode.client.operations.leases import LeaseOperations
+from kvnode.client.operations.single_write import Guard
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-    from os import PathLike
-    from typing import Any, NoReturn, Self
-
-    from kvnode.base.text.times import When
     from kvnode.client.reads.watch import AsyncWatch, WatchStream
     from kvnode.client.recipes.health_checks import Probe
     from kvnode.client.recipes.lease import AsyncLease
     from kvnode.client.recipes.lock import AsyncElection, AsyncLock
     from kvnode.client.recipes.mirror import AsyncMirror
     from kvnode.client.recipes.registration import AsyncRegistration
-    from kvnode.client.recipes.transaction import AsyncTransaction
+    from kvnode.client.recipes.transaction import AsyncTransaction, Attempts
 
 
 TIMEOUT_SECONDS = 5.0
@@ -337,26 +336,37 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
 
         return AsyncElection(self._watches, name, ttl)._owned_by(self)
 
-    async def transaction[T](self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
+    async def transaction[T](
+        self,
+        function: Callable[[AsyncTransaction], Awaitable[T]],
+        *,
+        guard: Guard | None = None,
+        timeout: float | None = None,
+    ) -> T:
         """Runs a function as an atomic, optimistic transaction, and returns its result.
 
-        function: called with an object that has `get`, `put` and `delete`. It runs again if another
-            client changes a key that it has read. If it raises, nothing is written. An AsyncClient
-            needs a coroutine function.
+        function: called with an object that has `get`, `put` and `delete`. If someone changes
+            a key that it has read, it runs again after a backoff of at most 2 seconds. If it
+            raises, nothing is written. An AsyncClient needs a coroutine function.
+        timeout: how many seconds all attempts may take together. When too little is left for
+            another one, UnavailableError is raised. The function is never interrupted. With None,
+            there is no overall limit, and each request has the client's timeout.
         """
-        from kvnode.client.recipes.transaction import Conflict
+        from kvnode.client.recipes.transaction import Attempts
 
+        attempts = Attempts(guard, timeout)
         while True:
-            transaction = self._new_transaction()
-            with suppress(Conflict):
+            with attempts.attempt():
+                transaction = self._new_transaction(attempts)
                 result = await function(transaction)
                 await transaction._commit()
                 return result
+            await asyncio.sleep(attempts.next_pause())
 
-    def _new_transaction(self) -> AsyncTransaction:
+    def _new_transaction(self, attempts: Attempts) -> AsyncTransaction:
         from kvnode.client.recipes.transaction import AsyncTransaction
 
-        return AsyncTransaction(self._link, self.timeout)._owned_by(self)
+        return AsyncTransaction(self._link, self.timeout, attempts)._owned_by(self)
 
 
 def _discard(link: Link) -> None:

@@ -9,7 +9,7 @@
 
 from __future__ import annotations
 
-import sys
+import time
 from collections.abc import (
     AsyncIterator,
     Callable,
@@ -20,26 +20,27 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import suppress
-from functools import cache, partial, wraps
-from inspect import get_annotations, signature
+from functools import partial, wraps
+from inspect import signature
+from os import PathLike
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, Self
 
 from kvnode.base.errors import CallerError
 from kvnode.base.progress import Progress, no_progress
+from kvnode.base.text.times import When
 from kvnode.client.arguments import argument_checker, public
 from kvnode.client.async_client import TIMEOUT_SECONDS, AsyncClient
 from kvnode.client.concurrency.forks import current_process
 from kvnode.client.concurrency.loop_thread import BackgroundLoop
 from kvnode.client.concurrency.threads import in_thread
+from kvnode.client.credentials import Credentials, Token
 from kvnode.client.messages import Data
+from kvnode.client.operations.single_write import Guard
 from kvnode.client.operations.split_batch import write_pairs
 from kvnode.client.results import BatchResult
 from kvnode.client.shared_docstrings import same_help
 
 if TYPE_CHECKING:
-    from os import PathLike
-
-    from kvnode.base.text.times import When
     from kvnode.client.blocking import (
         Election,
         Lease,
@@ -49,18 +50,7 @@ if TYPE_CHECKING:
         Transaction,
         Watch,
     )
-    from kvnode.client.credentials import Credentials, Token
     from kvnode.client.recipes.health_checks import Probe
-
-
-@cache
-def _resolve_annotation(text: str, module: str) -> object:
-    """Most annotations occur many times. Resolving each one once shortens every command's start."""
-
-    def annotated() -> None: ...
-
-    annotated.__annotations__ = {"return": text}
-    return get_annotations(annotated, globals=vars(sys.modules[module]), eval_str=True)["return"]
 
 
 def _blocking[**P, T](
@@ -77,13 +67,9 @@ def _blocking[**P, T](
         return self._background.run(work)
 
     # unittest.mock follows __wrapped__, and would find a coroutine function.
-    # So provide what `inspect` and `typing` would have found there.
+    # So provide what `inspect` would have found there.
     del run.__wrapped__
     run.__signature__ = signature(unchecked)  # type: ignore[attr-defined]
-    run.__annotations__ = {
-        name: _resolve_annotation(text, unchecked.__module__)
-        for name, text in unchecked.__annotations__.items()
-    }
     return run
 
 
@@ -266,16 +252,25 @@ class Client:
         return Election(self._background, partial(self._async.election, name, ttl=ttl))
 
     @same_help(AsyncClient.transaction)
-    def transaction[T](self, function: Callable[[Transaction], T]) -> T:
+    def transaction[T](
+        self,
+        function: Callable[[Transaction], T],
+        *,
+        guard: Guard | None = None,
+        timeout: float | None = None,
+    ) -> T:
         from kvnode.client.blocking import Transaction
-        from kvnode.client.recipes.transaction import Conflict
+        from kvnode.client.recipes.transaction import Attempts
 
+        attempts = Attempts(guard, timeout)
+        create = partial(self._async._new_transaction, attempts)
         while True:
-            transaction = Transaction(self._background, self._async._new_transaction)
-            with suppress(Conflict):
+            with attempts.attempt():
+                transaction = Transaction(self._background, create)
                 result = function(transaction)
                 transaction._commit()
                 return result
+            time.sleep(attempts.next_pause())
 
     @same_help(AsyncClient.put_batch)
     def put_batch(

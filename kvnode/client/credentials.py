@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import logging
+import ssl
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from os import PathLike, fspath
 from os.path import isfile
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, SettingError
 from kvnode.client.messages import wrong_type
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
 
 Token = Callable[[], str | Awaitable[str]]
 """A function that returns a new authentication token."""
@@ -94,10 +92,8 @@ class Credentials(NamedTuple):
             )
         return secret, self.curve_server_key
 
-    def context(self, protocol: str = "h2") -> SSLContext:
+    def context(self, protocol: str = "h2") -> ssl.SSLContext:
         """Creates the TLS context for https://, which offers `protocol`. Errors: CallerError."""
-        import ssl
-
         from kvnode.base.connections.system_cas import add_system_cas
 
         if self.key and not self.cert:
@@ -168,12 +164,10 @@ def _read_regular_file(path: str) -> bytes:
 @contextmanager
 def _loading(what: str, *paths: str) -> Iterator[None]:
     """Explains why PEM files can't be loaded. The errors of `ssl` name no file."""
-    from ssl import SSLError
-
     files = " and ".join(filter(None, paths))
     try:
         yield
-    except SSLError as error:
+    except ssl.SSLError as error:
         why = (
             "they don't belong together"
             if error.reason == "KEY_VALUES_MISMATCH"

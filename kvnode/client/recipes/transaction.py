@@ -3,35 +3,113 @@
 A transaction object is one attempt. All its reads see the revision of its first read. Its writes
 are buffered until the commit: one etcd transaction that executes them if no key that was read has
 changed. Otherwise the function runs again.
+
+Of the attempts that overlap, only one succeeds. If all others started again at once, N transactions
+would take N * N / 2 attempts. So each pauses for a random time that doubles with its conflicts. No
+lock is held while the function runs, because the function may start another transaction.
 """
 
 from __future__ import annotations
 
-from typing import SupportsInt
+from collections.abc import Iterator
+from contextlib import contextmanager
+from math import inf
+from time import monotonic
+from typing import Any, SupportsInt
 
+from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Code, Kind
-from kvnode.base.errors import AppliedError, RequestError
+from kvnode.base.errors import AppliedError, LockLostError, RequestError, UnavailableError
+from kvnode.base.system.clock import random_fraction
+from kvnode.base.text.phrases import NOTHING_CHANGED
 from kvnode.client import conditions
 from kvnode.client.arguments import public
 from kvnode.client.links.link import Link, conditions_held
 from kvnode.client.messages import Data, as_bytes, range_request, txn_request
+from kvnode.client.operations.single_write import Guard
 from kvnode.client.resource import ClientPart
 from kvnode.client.results import KeyValue
+
+PAUSE_SECONDS_MAX = 2.0
 
 
 class Conflict(Exception):
     """A key that was read has changed, so the function must run again."""
+
+    def __init__(self, attempts: Attempts) -> None:
+        self.attempts = attempts
+
+
+class Attempts:
+    """What the attempts of one call share: the guard, the deadline and the backoff.
+
+    Errors: LockLostError if the guard is not held.
+    """
+
+    def __init__(self, guard: Guard | None, timeout: float | None) -> None:
+        self.guard = guard
+        self.guard_conditions = [] if guard is None else [guard.condition]
+        self._timeout = timeout
+        self._deadline = inf if timeout is None else monotonic() + timeout
+        self._conflicts = 0
+        self._last_seconds = 0.0  # that the last attempt took
+        self._shortest_seconds = inf
+
+    @contextmanager
+    def attempt(self) -> Iterator[None]:
+        """Catches a Conflict, unless it is that of an enclosing transaction."""
+        started = monotonic()
+        try:
+            yield
+        except Conflict as conflict:
+            if conflict.attempts is not self:
+                raise
+            self._conflicts += 1
+            self._last_seconds = monotonic() - started
+            self._shortest_seconds = min(self._shortest_seconds, self._last_seconds)
+
+    def next_pause(self) -> float:
+        """Returns the seconds to wait after a conflict. Errors: UnavailableError."""
+        # A commit that the deadline cuts off has an unknown outcome, so leave an attempt a margin.
+        spare_seconds = self._deadline - monotonic() - 2 * self._last_seconds
+        if spare_seconds <= 0:
+            raise self._timeout_error()
+        # Attempts collide for as long as they take, so their duration is the unit of the pause.
+        backoff = Backoff(self._shortest_seconds, PAUSE_SECONDS_MAX)
+        return min(backoff.pause(self._conflicts - 1, random_fraction()), spare_seconds)
+
+    def request_timeout(self, default: float | None) -> float | None:
+        """Returns the seconds that the next request may take. Errors: UnavailableError."""
+        if self._timeout is None:
+            return default
+        seconds_left = self._deadline - monotonic()
+        if seconds_left <= 0:
+            raise self._timeout_error()
+        return seconds_left
+
+    def check_guard(self) -> None:
+        """Raises LockLostError if this process knows that the guard was lost or released."""
+        # `condition` raises that error itself, and differs if the lock was acquired again.
+        if self.guard is not None and [self.guard.condition] != self.guard_conditions:
+            raise LockLostError(self.guard.name)
+
+    def _timeout_error(self) -> UnavailableError:
+        return UnavailableError(
+            f"the transaction did not commit within {self._timeout:g} s "
+            f"(conflicts: {self._conflicts}); {NOTHING_CHANGED}"
+        )
 
 
 @public
 class AsyncTransaction(ClientPart):
     """The argument of a transaction function. It sees one revision, plus its own writes."""
 
-    def __init__(self, link: Link, timeout: float | None) -> None:
+    def __init__(self, link: Link, timeout: float | None, attempts: Attempts) -> None:
         self.revision = 0
         """The revision that it reads at, or 0 before the first read."""
         self._link = link
         self._timeout = timeout
+        self._attempts = attempts
         self._read: dict[bytes, KeyValue | None] = {}
         self._written: dict[bytes, tuple[bytes | None, int]] = {}
 
@@ -47,10 +125,10 @@ class AsyncTransaction(ClientPart):
         if key not in self._read:
             request = range_request(key, revision=self.revision)
             try:
-                response = await self._link.request(Kind.RANGE, request, self._timeout)
+                response = await self._request(Kind.RANGE, request)
             except RequestError as error:
                 if error.code is Code.COMPACTED:
-                    raise Conflict from None
+                    raise Conflict(self._attempts) from None
                 raise
             self.revision = self.revision or response.revision
             self._read[key] = response.kvs[0] if response.kvs else None
@@ -67,8 +145,15 @@ class AsyncTransaction(ClientPart):
 
     async def _commit(self) -> None:
         """Executes the writes. Errors: Conflict if a key that was read has changed."""
-        if not self._written:
+        self._attempts.check_guard()
+        if self._written and await self._write():
             return
+        await self._confirm_guard()
+        if self._written:
+            raise Conflict(self._attempts)
+
+    async def _write(self) -> bool:
+        """Returns False if a key that was read has changed, or if the guard is lost."""
         unchanged = [
             conditions.mod_revision(key) == (0 if kv is None else kv.mod_revision)
             for key, kv in self._read.items()
@@ -77,10 +162,20 @@ class AsyncTransaction(ClientPart):
             conditions.delete(key) if value is None else conditions.put(key, value, lease=lease)
             for key, (value, lease) in self._written.items()
         ]
-        body = txn_request(unchanged, writes)
+        body = txn_request([*self._attempts.guard_conditions, *unchanged], writes)
         try:
-            succeeded = (await self._link.request(Kind.TXN, body, self._timeout)).succeeded
+            return bool((await self._request(Kind.TXN, body)).succeeded)
         except AppliedError as applied:
-            succeeded = conditions_held(applied)
-        if not succeeded:
-            raise Conflict
+            return conditions_held(applied)
+
+    async def _confirm_guard(self) -> None:
+        """Asks the store whether the guard is held. Errors: LockLostError."""
+        guard = self._attempts.guard
+        if guard is not None:
+            key, revision = guard.key, guard.revision
+            found = await self._request(Kind.RANGE, range_request(key))
+            if not found.kvs or found.kvs[0].create_revision != revision:
+                raise LockLostError(guard.name)
+
+    async def _request(self, kind: Kind, body: bytes) -> Any:
+        return await self._link.request(kind, body, self._attempts.request_timeout(self._timeout))

@@ -22,7 +22,7 @@ from kvnode.client.links.link import ConnectionLost
 from kvnode.client.links.native_requests import NativeRequest, OpenRequests
 from kvnode.client.operations.single_write import SingleWrite
 from kvnode.client.recipes.lock import AsyncLock
-from kvnode.client.recipes.transaction import AsyncTransaction, Conflict
+from kvnode.client.recipes.transaction import AsyncTransaction, Attempts, Conflict
 from kvnode.net.native import RESPONSE, encode_message
 from tests.unit.client.native_stub import Member, play
 
@@ -108,7 +108,9 @@ def test_a_failed_token_function_leaves_only_the_sent_write_in_doubt() -> None:
 def test_a_refused_read_repeats_a_transaction_only_after_a_compaction(
     code: Code, error: type[Exception]
 ) -> None:
-    transaction = AsyncTransaction(Mock(request=AsyncMock(side_effect=RequestError(code))), None)
+    transaction = AsyncTransaction(
+        Mock(request=AsyncMock(side_effect=RequestError(code))), None, Attempts(None, None)
+    )
     with pytest.raises(error):
         asyncio.run(transaction.get("k"))
 
@@ -120,7 +122,7 @@ def test_a_transaction_whose_response_is_lost_is_repeated_only_if_it_failed(
     succeeded: bool | None, error: type[Exception] | None
 ) -> None:
     link = Mock(request=AsyncMock(side_effect=AppliedError(5, succeeded)))
-    transaction = AsyncTransaction(link, None)
+    transaction = AsyncTransaction(link, None, Attempts(None, None))
     transaction.put("k", "v")
     with pytest.raises(error) if error else nullcontext():
         asyncio.run(transaction._commit())

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Container, Iterable, Iterator, Sized
 from enum import Enum
 from itertools import product
-from typing import Any
+from typing import Any, get_type_hints
 
 import pytest
 
@@ -54,7 +54,7 @@ WITHOUT_TRUTH = """
 ALWAYS_TRUE = """
     Alarm AsyncChanges AsyncClient AsyncTransaction AsyncWatch AuthResult AuthenticateResult Change
     Client CompactResult DefragmentResult DowngradeResult Environment Event Excerpt Exported Files
-    GrantResult Overwritten Table
+    GrantResult Node Overwritten Table
     HashKVResult HashResult Header KeyValue LeaseStatus MemberAddResult MemberInfo MemberVersion
     MembersResult MoveLeaderResult Permission Problem PutResult RangePart RecordedPast Refusal
     Response RevisionAtResult RevokeResult RoleResult Size SnapshotPart Stamp StatusResult Store
@@ -132,6 +132,21 @@ def test_every_public_type_is_in_one_table() -> None:
     listed = [*ANSWERS, *WITHOUT_TRUTH.split(), *ALWAYS_TRUE.split(), *MAPPINGS]
     assert set(listed) == set(TYPES)
     assert len(listed) == len(TYPES)
+
+
+def test_the_hints_of_all_public_functions_resolve() -> None:
+    exported = [getattr(module, name) for module in (kvnode, pipeline) for name in module.__all__]
+    methods = [kvnode.Client.__init__, kvnode.AsyncClient.__init__]
+    methods += [
+        member.fget if isinstance(member, property) else member
+        for kind in public_types().values()
+        for name, member in inspect.getmembers(kind)
+        if not name.startswith("_")
+    ]
+    for function in filter(inspect.isfunction, exported + methods):
+        get_type_hints(function)
+    assert get_type_hints(kvnode.Client.mirror)["return"] is kvnode.Mirror
+    assert get_type_hints(kvnode.AsyncClient.lock)["return"] is kvnode.AsyncLock
 
 
 def test_truth() -> None:
