@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 
 from kvnode.base.errors import CallerError, UnavailableError
 from kvnode.base.files.folders import parse_output_path
+from kvnode.base.system.interrupts import interrupt
 from kvnode.cli.fault import EXIT_ARGS, DiscoveryError, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, number, output_path, positional, seconds, switch
 from kvnode.cli.global_flags import (
@@ -152,14 +153,14 @@ def render(args: Args) -> None:
 
     new_client = _client_factory(args)
     try:
-        has_finished = _run(follow() if args.follow else once())
+        stopped_by = _run(follow() if args.follow else once())
     except UnavailableError as outage:
         if not args.allow_stale:
             raise
         with _printing_the_log():
             return files.keep(outage, args.allow_empty)
-    if not has_finished and not args.follow:
-        raise KeyboardInterrupt
+    if stopped_by and not args.follow:
+        interrupt(stopped_by)
 
 
 def _templates_and_files(args: Args) -> tuple[list[str], list[str]]:
@@ -339,7 +340,7 @@ def _environment(args: Args, prefixes: list[bytes], contents: Contents) -> dict[
     kvs = sorted(contents.kvs, key=lambda kv: kv.key)
     layers = [Codec(prefix, args.exact) for prefix in prefixes]
     from_keys = layered_variables(layers, kvs, args.allow.split(","), args.keep_names)
-    variables = _inherited_variables() | from_keys
+    variables = dict(os.environb) | from_keys
     check_size(args.positional, variables)
     if not args.keep_names:
         report_warnings(name_change_warnings(prefixes, (kv.key for kv in kvs)))
@@ -351,22 +352,6 @@ def _environment(args: Args, prefixes: list[bytes], contents: Contents) -> dict[
             "Warning: values are JSON, so texts keep their quotes",
             "after an exact import, add --exact",
         )
-    return variables
-
-
-def _inherited_variables() -> dict[bytes, bytes]:
-    """Returns the environment that this process was started with.
-
-    In the C locale, Python sets LC_CTYPE as it starts, and the program must not inherit that. Linux
-    keeps the original environment in /proc.
-    """
-    variables = dict(os.environb)
-    with suppress(OSError):
-        original = Path("/proc/self/environ").read_bytes().split(b"\0")
-        variables.pop(b"LC_CTYPE", None)
-        for assignment in original:
-            if assignment.startswith(b"LC_CTYPE="):
-                variables[b"LC_CTYPE"] = assignment.removeprefix(b"LC_CTYPE=")
     return variables
 
 
@@ -461,24 +446,26 @@ def _on_hangup(*actions: Callable[[], None]) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, act)
 
 
-def _run(work: Coroutine[Any, Any, None]) -> bool:
-    """Runs `work`, and prints what it logs. Returns False if a signal has cancelled it."""
+def _run(work: Coroutine[Any, Any, None]) -> int | None:
+    """Runs `work`, and prints what it logs. Returns the signal that has cancelled it, if any."""
 
-    async def run() -> bool:
+    async def run() -> int | None:
         task = asyncio.ensure_future(work)
+        received: list[int] = []
 
-        def cancel_once() -> None:
+        def cancel_once(number: int) -> None:
+            received.append(number)
             if not task.cancelling():  # a second signal must not interrupt the cleanup
                 task.cancel()
 
         for stop in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             if signal.getsignal(stop) != signal.SIG_IGN:  # nohup ignores SIGHUP
-                task.get_loop().add_signal_handler(stop, cancel_once)
+                task.get_loop().add_signal_handler(stop, cancel_once, stop)
         if sys.platform == "linux":
             task.get_loop().add_signal_handler(signal.SIGCHLD, reap_orphans)
         with suppress(asyncio.CancelledError):
             await task
-        return not task.cancelled()
+        return received[0] if task.cancelled() else None
 
     with _printing_the_log():
         return asyncio.run(run())
