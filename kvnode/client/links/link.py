@@ -236,6 +236,9 @@ class Link:
         """
         return True
 
+    def extend_deadlines(self, kind: Kind, seconds: float) -> None:
+        """Gives the open requests of a kind more time. Only the native link's requests get it."""
+
     def forget_token(self) -> None:
         """Makes the next call or stream log in first."""
 

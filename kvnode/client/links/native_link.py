@@ -146,6 +146,11 @@ class NativeLink(Link):
         self._schedule()
         await waiter
 
+    def extend_deadlines(self, kind: Kind, seconds: float) -> None:
+        for request in self._requests.all():
+            if request.kind == kind:
+                request.deadline += seconds
+
     def forget_token(self) -> None:
         if self._login.renews:
             self._handshake.forget_token()

@@ -17,7 +17,7 @@ from kvnode.client.arguments import public
 from kvnode.client.messages import Condition, Data, Operation, RangeGuard, as_bytes, key_range
 from kvnode.client.operations.sender import RequestSender
 from kvnode.client.operations.single_write import Guard, PutFields, SingleWrite
-from kvnode.client.operations.split_batch import write_pairs
+from kvnode.client.operations.split_batch import on_shared_loop, write_pairs
 from kvnode.client.reads.revision_lookup import times_unknown
 from kvnode.client.reads.store_identity import format_in_force
 from kvnode.client.results import (
@@ -289,7 +289,7 @@ class KeyOperations(RequestSender):
         above the node's --max-request-bytes, stops the call, and the error names its position.
         """
         send = partial(self._call, timeout=timeout)
-        return await write_pairs(pairs, one_revision, progress, send, lambda work: work())
+        return await write_pairs(pairs, one_revision, progress, send, on_shared_loop(self._link))
 
     async def txn_batch(
         self, txns: Iterable[bytes], *, timeout: float | None = None

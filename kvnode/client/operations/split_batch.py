@@ -35,7 +35,7 @@ from kvnode.base.errors import (
 )
 from kvnode.base.progress import Progress
 from kvnode.client.concurrency.futures import OnLoop
-from kvnode.client.links.link import CreditExceeded
+from kvnode.client.links.link import CreditExceeded, Link
 from kvnode.client.messages import WrongTypeError, as_bytes, wrong_type
 from kvnode.client.results import BatchResult, Refusal
 
@@ -79,6 +79,25 @@ async def write_pairs(
     if one_revision:
         raise RequestError(Code.REQUEST_TOO_LARGE, _NOT_ATOMIC)
     return await _SplitBatch(send, on_loop, progress, total).write(chain(first_parts, parts))
+
+
+def on_shared_loop(link: Link) -> OnLoop:
+    """Returns `on_loop` for a caller that runs on the client's loop itself.
+
+    The caller's iterator and progress function block that loop, and with it the requests in flight.
+    So the time between two calls of `on_loop` does not count toward their timeouts.
+    """
+    blocked_since = link.loop.time()
+
+    async def on_loop(work: Callable[[], Awaitable[Any]]) -> Any:
+        nonlocal blocked_since
+        link.extend_deadlines(Kind.PUT_BATCH, link.loop.time() - blocked_since)
+        try:
+            return await work()
+        finally:
+            blocked_since = link.loop.time()
+
+    return on_loop
 
 
 def _report_end(progress: Progress, positions: range, result: BatchResult) -> None:

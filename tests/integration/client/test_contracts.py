@@ -6,6 +6,7 @@ import inspect
 import queue
 import socket
 import threading
+import time
 import typing
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +17,7 @@ import pytest
 import uvloop
 
 from kvnode import AsyncClient, CallerError, Client, KvnodeError, RequestError, UnavailableError
+from kvnode.base import limits
 from tests.support.clients.styles import STYLES, run
 from tests.support.servers.node import Node
 
@@ -200,6 +202,31 @@ def test_a_burst_is_sent_in_parts_before_its_turn_ends(node: Node) -> None:
             assert len({put.revision for put in await puts}) == 1000
 
     asyncio.run(case())
+
+
+@pytest.mark.slow(seconds=6)
+@pytest.mark.parametrize("pauses_in", ["pairs", "progress"])
+def test_a_pause_of_the_caller_does_not_count_for_a_batch(
+    node: Node, monkeypatch: pytest.MonkeyPatch, pauses_in: str
+) -> None:
+    monkeypatch.setattr(limits, "BATCH_PUTS_MAX", 10)
+    monkeypatch.setattr(limits, "BATCH_PART_PUTS", 10)
+
+    def pairs() -> Iterator[tuple[str, str]]:
+        for number in range(100):
+            if pauses_in == "pairs" and number == 25:  # the first requests await a connection
+                time.sleep(2.5)
+            yield f"paused/{number}", ""
+
+    def progress(stage: str, done: int, total: int | None) -> None:
+        if pauses_in == "progress" and done == 20:
+            time.sleep(2.5)
+
+    async def case() -> int:
+        async with AsyncClient(node.endpoint, timeout=2) as client:
+            return (await client.put_batch(pairs(), progress=progress)).applied
+
+    assert asyncio.run(case()) == 100
 
 
 def test_a_mock_of_the_client_has_blocking_methods() -> None:
