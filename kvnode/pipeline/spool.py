@@ -1,17 +1,18 @@
-"""A list of pages that moves to a temporary file when it grows, if any folder is writable.
+"""A list of pages that moves to a temporary file when it grows.
 
 An import may have more records than fit into memory. A page is a short list of them, which is
 encoded and decoded in one call.
-
-The file has no name and mode 0600, so secrets stay private and kill -9 leaves nothing behind.
 """
 
+import errno
 import os
 import weakref
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from itertools import chain
 from operator import attrgetter
 from tempfile import SpooledTemporaryFile
+from typing import Any
 
 import msgspec
 
@@ -20,6 +21,36 @@ from kvnode.base.limits import PIPELINE_PAGE_BYTES, PIPELINE_SPOOL_BYTES
 
 key_of = attrgetter("key")
 _ARRAY_32 = b"\xdd"  # starts an array of MessagePack, and is followed by its length
+_NO_ROOM = errno.ENOSPC, errno.EDQUOT, errno.EFBIG
+
+
+class TemporaryFile(SpooledTemporaryFile[bytes]):
+    """A file that stays in memory while it is small, or if no folder is writable.
+
+    It has no name and mode 0600, so secrets stay private and kill -9 leaves nothing behind.
+    If its folder is full, `write` raises an OSError that names the folder and the remedy.
+    """
+
+    def __init__(self) -> None:
+        self._folder = temporary_folder("/tmp", "/var/tmp", ".")
+        memory_bytes_max = PIPELINE_SPOOL_BYTES if self._folder else 0  # 0 is no limit
+        super().__init__(memory_bytes_max, dir=self._folder)
+
+    def write(self, data: Any) -> int:
+        try:
+            size = super().write(data)
+            self.flush()  # or a later seek would meet the error
+        except OSError as error:
+            if error.errno not in _NO_ROOM:
+                raise
+            with suppress(OSError):  # closing tries to write the buffer again
+                self.close()
+            reason = (
+                f"the folder for temporary files has no room for this data ({error.strerror}); "
+                "free some space, or set TMPDIR to a folder with more"
+            )
+            raise OSError(error.errno, reason, self._folder) from None
+        return size
 
 
 class Spool[T]:
@@ -29,9 +60,7 @@ class Spool[T]:
         self.item_count = 0
         self._pages: list[tuple[int, int]] = []  # offset and size
         self._decode = msgspec.msgpack.Decoder(page_type).decode
-        folder = temporary_folder("/tmp", "/var/tmp", ".")
-        memory_bytes_max = PIPELINE_SPOOL_BYTES if folder else 0  # 0 is no limit
-        self._file = SpooledTemporaryFile(memory_bytes_max, dir=folder)  # noqa: SIM115
+        self._file = TemporaryFile()
         self._page_items = 1000  # follows the sizes that were seen last
         weakref.finalize(self, self._file.close)
 

@@ -18,8 +18,8 @@ EXTENSIONS = {
     ".env": "env",
     ".properties": "properties",
 }
-PARQUET_START = rb"PAR1[\x15\x19\x26].*\0"
-"""It must not match a table whose first column is named PAR1."""
+PARQUET_START = rb"PAR[1E](?:[\x15\x19\x26]|...\0).*\0"
+"""Thrift or an encrypted page's length follows. So a table whose first column is PAR1 differs."""
 _JSONL_START = re.compile(r'\s*\{[ \t]*"(key|value)(_b64)?"\s*:')
 _Fields = dict[str, msgspec.Raw]
 

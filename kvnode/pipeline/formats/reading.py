@@ -12,8 +12,12 @@ PADDING = (
     "\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u202f\u205f\u2060\u2066\u2067\u2068\u2069\u3000\ufeff"
 )
 """The spaces and invisible marks that pasting leaves at the ends of a text."""
-_EXPANSION_FACTOR = 100
+EXPANSION_FACTOR = 100
 _EXPANSION_BYTES = 8 << 20
+_TOO_LARGE = (
+    "long names, aliases, references or many errors make the source too large: "
+    f"over {EXPANSION_FACTOR} times its size"
+)
 
 
 @dataclass(eq=False)
@@ -67,15 +71,20 @@ class Allowance:
     def __init__(self, input_bytes: int = 0) -> None:
         self._input_bytes = input_bytes
         self._used = {"records": 0, "gzip": 0}  # a gzip file's bytes later become records too
+        self._refusal = _TOO_LARGE
 
-    def add_input(self, size: int) -> None:
-        """Allows for this many more bytes of the source."""
+    def add_input(self, size: int, refusal: str = _TOO_LARGE) -> None:
+        """Allows for this many more bytes of the source.
+
+        refusal: the error's cause and remedy, if the source grows too large with this file.
+        """
         self._input_bytes += size
+        self._refusal = refusal
 
     @property
     def bytes_max(self) -> int:
         """How far the source that was read so far may expand."""
-        return _EXPANSION_BYTES + _EXPANSION_FACTOR * self._input_bytes
+        return _EXPANSION_BYTES + EXPANSION_FACTOR * self._input_bytes
 
     def owe(self, size: int) -> None:
         """Counts bytes, and leaves the error to the next `charge`."""
@@ -87,12 +96,7 @@ class Allowance:
         limit = self.bytes_max
         if self._used[account] > limit:
             self._used[account] = limit  # the next file starts with only its own share
-            raise FormatError(
-                line,
-                "long names, aliases, references or compression make the source too large: over "
-                f"{_EXPANSION_FACTOR} times its size. If you trust a gzip file, decompress it with "
-                "`gzip -dc FILE > OUTPUT`, and import that file instead",
-            )
+            raise FormatError(line, self._refusal)
 
 
 def without_padding(text: str) -> str:

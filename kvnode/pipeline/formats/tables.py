@@ -191,7 +191,7 @@ def _read_json(
             if partition and (added := lacking(partition, row)):
                 value = _encode(row | added)
                 row = _decode_row(value)
-            parts = [key_part(_field(row, field), field) for field in template.fields]
+            parts = [_key_part(row, field) for field in template.fields]
             if template.value_field is not None:
                 value = field_value(template, _field(row, template.value_field))
             yield Row(row_name(template, tuple(parts)), value, line, column)
@@ -209,6 +209,16 @@ def _field(row: dict[str, msgspec.Raw], name: str) -> bytes:
     if name not in row:
         raise RowError(f"the field {{{name}}} is missing; {describe_fields(row)}")
     return _encode(row[name])
+
+
+def _key_part(row: dict[str, msgspec.Raw], name: str) -> bytes:
+    text = _field(row, name)
+    if text.endswith(b".0"):  # as pandas writes integers, once one of them is missing
+        raise RowError(
+            f"the key's field {{{name}}} is a float, which would give a key such as 1001.0; "
+            'write it as an integer, as after astype("Int64") in pandas, or as a string'
+        )
+    return key_part(text, name)
 
 
 def _json_reason(error: Exception, text: str) -> str:

@@ -1,11 +1,8 @@
-"""Data frames and Parquet files: the JSON of each type, and what is refused."""
+"""Data frames: the JSON of each type, and what is refused."""
 
 import datetime
 import json
 import math
-import subprocess
-import sys
-import tracemalloc
 import uuid
 from decimal import Decimal
 
@@ -20,26 +17,12 @@ from pyarrow import parquet
 
 from kvnode.pipeline import Files, SourceError, Table, validate
 from kvnode.pipeline.formats.arrow.columns_to_rows import join_columns
-from kvnode.pipeline.formats.arrow.record_batches import SLICE_ROWS
-from kvnode.pipeline.source.arrow_table import read_table
-from kvnode.pipeline.source.kinds import shape_of
-from kvnode.pipeline.source.options import ReadOptions
-from tests.support.files.pipeline_sources import pairs, read, write_files
+from kvnode.pipeline.formats.arrow.sizes import SLICE_BYTES, SLICE_ROWS, slices_of
+from tests.support.files.arrow_rows import contents_of, file_rows, rows_of
+from tests.support.files.pipeline_sources import pairs, read
 
 DIGITS = "12345678901234567890123456789012345.670"
 TEXT_MAP = pa.map_(pa.string(), pa.float64())
-
-
-def contents_of(data, template="{k}", exact=False, **options):
-    shape = shape_of(exact, None, None)
-    table = Table(data, key_template=template, **options)
-    return read_table(table, ReadOptions(b"", 1 << 20, shape=shape, skip_invalid=True))
-
-
-def rows_of(*args, **options):
-    contents = contents_of(*args, **options)
-    assert not contents.problems
-    return {key.decode(): value.decode() for key, value in pairs(contents).items()}
 
 
 @pytest.mark.parametrize(
@@ -128,6 +111,9 @@ def test_a_value_without_json_is_an_invalid_row(kind, value, reason):
         lambda: duckdb.sql("SELECT 1 k, [INTERVAL 1 DAY] v WHERE false"),
         lambda: duckdb.sql("SELECT 1 k, union_value(a := 1) v"),
         lambda: duckdb.sql("SELECT 1 k, 1::UHUGEINT v"),
+        lambda: duckdb.sql("SELECT 1 k, 1::BIGNUM v"),
+        lambda: duckdb.sql("SELECT 1 k, 1::VARIANT v"),
+        lambda: duckdb.sql("SELECT 1 k, 'POINT(1 2)'::GEOMETRY v"),
         lambda: duckdb.sql("SELECT 1 k, {'a': ['101'::BIT]} v"),
         lambda: duckdb.sql("SELECT 1 k, ['1'::JSON] v"),
         lambda: polars.select(k=1, v=polars.struct(polars.lit([1], polars.List(polars.Int128)))),
@@ -181,12 +167,88 @@ def test_the_index_of_pandas():
         assert rows_of(some, value_field="v")["5"] == "0"
         assert rows_of(some)["5"] == '{"k":5,"v":0}'
         assert rows_of(some.rename_axis("id"))["5"] == '{"k":5,"v":0,"id":5}'
-    assert rows_of(pa.table(frame.iloc[[0, 1, 5]]))["5"] == '{"k":5,"v":0,"__index_level_0__":5}'
 
 
-def file_rows(path, **options):
-    contents = read(Files(path, key_template="{k}", **options))
-    return {key.decode(): value.decode() for key, value in pairs(contents).items()}
+@pytest.mark.parametrize(
+    ("index", "more"),
+    [
+        ([0, 1, 5], ""),
+        ([[7, 7, 7], [0, 1, 5]], ""),
+        (["a", "b", "c"], ',"__index_level_0__":"c"'),
+        (pandas.Index([0, 1, 5], name="id"), ',"id":5'),
+    ],
+)
+def test_row_numbers_are_dropped_on_every_way(tmp_path, index, more):
+    frame = pandas.DataFrame({"k": [1, 2, 3]}, index)
+    frame.to_parquet(tmp_path / "a.parquet")
+    assert rows_of(frame)["3"] == f'{{"k":3{more}}}'
+    assert rows_of(frame) == rows_of(pa.table(frame)) == file_rows(tmp_path / "a.parquet")
+
+
+def test_an_index_stays_if_it_is_asked_for_or_has_a_name():
+    frame = pandas.DataFrame({"k": [1, 2, 3]}, [0, 1, 5])
+    for table in frame, pa.table(frame):
+        assert [*rows_of(table, "{__index_level_0__}")] == ["0", "1", "5"]
+    assert rows_of(pa.table(frame.rename_axis("k")))["3"] == '{"k":3,"__index_level_0__":5}'
+
+
+@pytest.mark.parametrize(
+    ("keys", "reason"),
+    [
+        (pa.array([1001.0]), r'is a float.*astype\("Int64"\)'),
+        (pa.array([1.5], pa.float32()).dictionary_encode(), "is a float"),
+        (pa.array([b"EU"]), "is binary.*cast it to a string"),
+        (pa.array([b"EU"], pa.binary(2)), "is binary"),
+    ],
+)
+def test_a_key_is_no_float_and_not_binary(keys, reason):
+    table = pa.table({"k": keys, "other": [1]})
+    with pytest.raises(SourceError, match=r"the key's field \{k\} " + reason):
+        contents_of(table)
+    assert len(rows_of(table, "{other}")) == 1
+
+
+def test_the_casts_that_make_a_key():
+    frame = pandas.DataFrame({"k": [1001, None], "b": [b"EU", b"US"]}).dropna()
+    assert [*rows_of(frame.astype({"k": "Int64"}))] == ["1001"]
+    assert [*rows_of(frame.assign(k=frame.b.str.decode("utf-8")))] == ["EU"]
+    assert [*rows_of(frame.assign(k=frame.b.map(bytes.hex)))] == ["4555"]
+    assert [*rows_of(pa.table({"k": [Decimal("1.0")]}))] == ["1.0"]
+
+
+LONG = "x" * (SLICE_BYTES // 4)
+TEXTS = ["a"] * 50 + [LONG] * 20 + [None] * 50
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda: pa.array(TEXTS),
+        lambda: pa.array(TEXTS, pa.string_view()),
+        lambda: pa.array(TEXTS).dictionary_encode(),
+        lambda: pa.array(TEXTS, pa.json_()),
+        lambda: polars.Series(TEXTS, dtype=polars.Categorical),
+        lambda: polars.Series([[{"a": text}] for text in TEXTS]),
+        lambda: pa.array([[("a", text)] for text in TEXTS], pa.map_(pa.string(), pa.string())),
+    ],
+)
+def test_slices_are_cut_by_their_bytes(make):
+    batch = pa.record_batch({"v": pa.chunked_array(make()).chunk(0)}).slice(1)
+    slices = [rows for rows, _ in slices_of(batch)]
+    assert [row for rows in slices for row in rows.to_pylist()] == batch.to_pylist()
+    assert max(len(str(rows.to_pylist())) for rows in slices) < SLICE_BYTES
+    assert len(slices) < 20
+
+
+def test_a_row_that_no_key_can_hold_is_not_converted():
+    items = pa.DictionaryArray.from_arrays([0] * 100_000, [LONG])
+    contents = contents_of(
+        pa.table({"k": [1, 2], "v": pa.ListArray.from_arrays([0, 1, 100_000], items)})
+    )
+    assert [*map(str, contents.problems)] == [
+        "<table>:2: the row has over 64 MiB, which no key can hold"
+    ]
+    assert contents.records.item_count == 1
 
 
 def test_no_ids_come_from_stale_metadata(tmp_path):
@@ -225,6 +287,9 @@ def objects(values):
         ["a", b"b"],
         ["a", 1],
         [1.5, True],
+        [1.5, 1],
+        [{"a": NOON}, {"b": NOON}],
+        [{"a": math.inf}, {"b": 1}],
         [2**70, 1],
         [1j, None],
     ],
@@ -243,7 +308,11 @@ def test_objects_that_arrow_would_change(values):
         ([NOON, pandas.NaT], "2027-01-05T12:00:00"),
         ([Decimal("1.5"), math.nan], "1.5"),
         ([(1, 2), pandas.Series([3]).to_numpy()], "[1,2]"),
-        ([{"a": True}, {"b": 1}], '{"a":true,"b":null}'),
+        ([{"a": NOON}, {"a": None}], '{"a":"2027-01-05T12:00:00"}'),
+        ([{"size": 1}, {"size": 1.5, "colour": "red"}], '{"size":1}'),
+        ([{"size": 1}, {"size": 1.5}], '{"size":1}'),
+        ([[{"a": 2**70}, "b", math.nan], pandas.NA], f'[{{"a":{2**70}}},"b",null]'),
+        ([{}, {"a": 1}], "{}"),
     ],
 )
 def test_objects_that_arrow_keeps(values, text):
@@ -273,68 +342,6 @@ def test_a_reader_is_read_only_once():
     assert rows_of(table) == rows_of(table) == rows_of(table.to_reader())
 
 
-def test_the_timestamps_of_spark(tmp_path):
-    path = tmp_path / "a.parquet"
-    ends = [datetime.datetime.max, datetime.datetime.min]
-    nanoseconds = pa.array([1, None], pa.timestamp("ns"))
-    table = pa.table({"k": [1, 2], "v": ends, "a.b": [ends, None], "n": nanoseconds})
-    parquet.write_table(table, path, use_deprecated_int96_timestamps=True, store_schema=False)
-    assert file_rows(path) == rows_of(table)
-
-    # No writer of pyarrow puts both into one column, so one value's nanoseconds are patched.
-    table = pa.table({"k": [1, 2], "v": [ends[0], NOON]})
-    plain = {"compression": "none", "write_statistics": False}
-    parquet.write_table(table, path, use_deprecated_int96_timestamps=True, **plain)
-    noon, later = ((12 * 3600 * 10**9 + more).to_bytes(8, "little") for more in (0, 1))
-    path.write_bytes(path.read_bytes().replace(noon, later))
-    with pytest.raises(SourceError, match="column v has both nanoseconds and"):
-        file_rows(path)
-    assert len(file_rows(path, value_field="k")) == 2
-
-
-def test_the_types_of_parquet_without_json(tmp_path):
-    path = tmp_path / "a.parquet"
-    for value in "INTERVAL 1 DAY", "[INTERVAL 1 DAY]":
-        duckdb.sql(f"COPY (SELECT 1 k, {value} v) TO '{path}'")
-        with pytest.raises(SourceError, match="the column v has the type INTERVAL"):
-            file_rows(path)
-        assert file_rows(path, value_field="k") == {"1": "1"}
-    polars.select(k=polars.lit(1, polars.Int128)).write_parquet(path)
-    with pytest.raises(SourceError, match=r"such as Int128.*cast"):
-        file_rows(path)
-
-
-def test_the_parts_of_hive_have_no_extension(tmp_path):
-    (tmp_path / "r=eu").mkdir()
-    parquet.write_table(pa.table({"k": [1]}), tmp_path / "r=eu/000000_0")
-    for format in None, "parquet":
-        assert file_rows(tmp_path, format=format) == {"1": '{"k":1,"r":"eu"}'}
-    parquet.write_table(pa.table({"k": [2]}), tmp_path / "r=eu/000000_0.bak")
-    with pytest.raises(SourceError, match=r"0\.bak: .*ends with \.parquet"):
-        file_rows(tmp_path)
-
-
-@pytest.mark.parametrize(
-    "make",
-    [
-        lambda: pa.array(["x" * 60_000_000]),
-        lambda: pa.ListArray.from_arrays([0, 5_000_000], pa.nulls(5_000_000, pa.int8())),
-        lambda: pa.DictionaryArray.from_arrays([0] * SLICE_ROWS, ["x" * 500_000]),
-    ],
-)
-def test_parquet_is_refused_before_it_expands(tmp_path, make):
-    path, values = tmp_path / "a.parquet", make()
-    table = pa.table({"k": range(len(values)), "v": values})
-    parquet.write_table(table, path, compression="zstd", store_schema=False)
-    tracemalloc.start()
-    try:
-        with pytest.raises(SourceError, match="too large"):
-            file_rows(path)
-        assert tracemalloc.get_traced_memory()[1] < 100_000_000
-    finally:
-        tracemalloc.stop()
-
-
 @pytest.mark.parametrize("frame", [polars.DataFrame({"FIELD": [1]}), pa.table({"FIELD": [1]})])
 def test_the_advice_for_a_bare_frame(frame):
     for call in validate, Files:
@@ -356,50 +363,6 @@ def test_a_stream_that_breaks_is_no_shorter_table():
 
     with pytest.raises(OSError, match="connection is lost"):
         contents_of(pa.RecordBatchReader.from_batches(pa.schema({"k": pa.int64()}), batches()))
-
-
-def test_parquet_in_partitions(tmp_path):
-    table = pa.table({"k": ["a", "b"], "shop": ["01", "a/b"], "v": [Decimal("1.10"), None]})
-    parquet.write_to_dataset(table, tmp_path / "arrow", partition_cols=["shop"])
-    write_files(tmp_path / "arrow", {"_SUCCESS": "", "_common_metadata": "PAR1", ".a.crc": ""})
-    polars.DataFrame(table).write_parquet(tmp_path / "polars", partition_by="shop")
-    assert pairs(read(Files(tmp_path / "arrow", key_template="{shop}/{k}"))) == {
-        b"01/a": b'{"k":"a","v":1.10,"shop":"01"}',
-        b"a/b/b": b'{"k":"b","v":null,"shop":"a/b"}',
-    }
-    assert [*pairs(read(Files(tmp_path / "polars", key_template="{shop}")))] == [b"01", b"a/b"]
-
-
-def test_a_parquet_file_is_complete_or_refused(tmp_path):
-    path = tmp_path / "table"
-    parquet.write_table(pa.table({"k": range(100)}), path, write_page_checksum=True)
-    assert validate(Files(path, key_template="{k}")).keys == 100
-    with pytest.raises(SourceError, match=r"needs --key-template|needs Files.*fields are \{k\}"):
-        validate(path)
-    whole = path.read_bytes()
-    for broken in b"", whole[:-1], whole[:100] + bytes([whole[100] ^ 1]) + whole[101:]:
-        path.write_bytes(broken)
-        with pytest.raises(SourceError, match="no complete Parquet file"):
-            read(Files(path, format="parquet", key_template="{k}"))
-
-
-def test_how_far_parquet_may_expand(tmp_path):
-    path, keys = tmp_path / "a.parquet", range(30_000)
-    sparse = {f"a_column_that_is_empty_{number}": pa.nulls(len(keys)) for number in range(30)}
-    parquet.write_table(pa.table({"k": keys, **sparse}), path, compression="zstd")
-    assert validate(Files(path, key_template="{k}")).keys == len(keys)
-    parquet.write_table(pa.table({"k": keys[:3000], "v": ["x" * 20_000] * 3000}), path)
-    with pytest.raises(SourceError, match="too large"):
-        validate(Files(path, key_template="{k}"))
-
-
-def test_parquet_does_not_import_pandas(tmp_path):
-    parquet.write_table(pa.table({"k": [1.5], "d": [datetime.date.today()]}), tmp_path / "a.pq")
-    code = (
-        "import sys; from kvnode.pipeline import *; assert 'pyarrow' not in sys.modules; "
-        "validate(Files('a.pq', key_template='{k}')); assert 'pandas' not in sys.modules"
-    )
-    subprocess.run([sys.executable, "-c", code], cwd=tmp_path, check=True, timeout=120)
 
 
 def test_columns_that_are_too_short():

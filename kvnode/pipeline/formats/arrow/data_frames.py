@@ -4,6 +4,7 @@ Libraries export some of their types wrongly, and Arrow's schema does not show t
 of pandas, Polars and DuckDB are checked before their export.
 """
 
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
@@ -12,15 +13,17 @@ from weakref import WeakSet
 
 import pyarrow as pa
 
-from kvnode.pipeline.formats.arrow import pandas_frames
 from kvnode.pipeline.formats.arrow.record_batches import is_used, read_batches, unfit_column
 from kvnode.pipeline.formats.key_template import KeyTemplate
 from kvnode.pipeline.formats.reading import FormatError, RowBlock
 
 _UNFIT_IN_POLARS = ("Object", "Int128", "UInt128")
 """Polars exports the address of an Object, and pyarrow refuses a whole frame for the others."""
-_UNFIT_IN_DUCKDB = ("UHUGEINT", "TIME WITH TIME ZONE", "BIT", "JSON")
-"""DuckDB wraps a UHUGEINT around, drops a zone, pads bits to bytes, and exports JSON as text."""
+_FIT_IN_DUCKDB = re.compile(
+    r"null|boolean|u?(tinyint|smallint|integer|bigint)|hugeint|float|double|decimal"
+    r"|varchar|enum|uuid|blob|date|time(_ns)?|timestamp.*|list|array|map|struct|tuple"
+)
+"""The IDs of the types that DuckDB exports intact. It wraps a UHUGEINT around, for example."""
 
 _spent_readers: WeakSet[Any] = WeakSet()
 
@@ -29,6 +32,8 @@ def read(table: Any, template: KeyTemplate) -> Iterator[RowBlock | FormatError]:
     """Errors: FormatError, and those of the table's library."""
     json_names = []
     if _is_instance(table, "pandas", "DataFrame"):
+        from kvnode.pipeline.formats.arrow import pandas_frames  # it imports pandas
+
         table = pandas_frames.to_arrow(table, template)
     elif _is_instance(table, "polars", "DataFrame"):
         table = _without_unfit_polars_columns(table, template)
@@ -82,15 +87,15 @@ def _check_duckdb_columns(relation: Any, template: KeyTemplate) -> list[str]:
     for name, kind in zip(relation.columns, relation.dtypes, strict=True):
         if str(kind) == "JSON":
             json_names.append(name)
-        elif is_used(name, template) and any(t in _UNFIT_IN_DUCKDB for t in _duckdb_types(kind)):
+        elif is_used(name, template) and not _is_fit_in_duckdb(kind):
             raise unfit_column(name, f"the type {kind}")
     return json_names
 
 
-def _duckdb_types(kind: Any) -> Iterator[str]:
-    """Yields the name of a type, and of each type inside it."""
-    yield str(kind)
-    if kind.id in ("list", "array", "map", "struct", "tuple"):
-        for _, child in kind.children:
-            if isinstance(child, type(kind)):  # an array also lists its size
-                yield from _duckdb_types(child)
+def _is_fit_in_duckdb(kind: Any) -> bool:
+    """JSON has the ID of text, and is exported as such. Only a whole column of it is repaired."""
+    if str(kind) == "JSON" or not _FIT_IN_DUCKDB.fullmatch(kind.id):
+        return False
+    children = kind.children if kind.id in ("list", "array", "map", "struct", "tuple") else ()
+    # An array also lists its size.
+    return all(_is_fit_in_duckdb(child) for _, child in children if isinstance(child, type(kind)))

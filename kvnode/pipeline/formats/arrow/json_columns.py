@@ -25,6 +25,8 @@ from kvnode.pipeline.formats.arrow.columns_to_rows import join_columns
 
 Encoder = Callable[[pa.Array], bytes]
 
+TEXT_AS_BYTES = pa.opaque(pa.binary(), "text", "kvnode")
+"""A type for a schema. The array itself is binary, and has UTF-8."""
 FAULT_MARK = b"\0"
 _NULL = b"null"
 _NOT_FINITE = b"\0NaN or an infinite number, which JSON can't hold; replace it with null\0"
@@ -81,6 +83,8 @@ def _encoder_of_type(kind: pa.DataType) -> Encoder:
         return _plain
     if isinstance(kind, pa.UuidType | pa.Bool8Type):
         return _plain
+    if kind == TEXT_AS_BYTES:
+        return _text_from_bytes
     if isinstance(kind, pa.JsonType):
         return partial(_each, _compact_json, pa.string())
     if types.is_floating(kind):
@@ -113,6 +117,10 @@ def _encoder_of_type(kind: pa.DataType) -> Encoder:
 
 def _plain(array: pa.Array) -> bytes:
     return _json.encode_lines(array.to_pylist())
+
+
+def _text_from_bytes(array: pa.Array) -> bytes:
+    return _plain(array.cast(pa.string()))
 
 
 def _floats(array: pa.Array) -> bytes:

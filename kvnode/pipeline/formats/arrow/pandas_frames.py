@@ -3,9 +3,12 @@
 from collections.abc import Iterator
 from typing import Any
 
+import msgspec
+import pandas  # type: ignore[import-untyped]
 import pyarrow as pa
 
-from kvnode.pipeline.formats.arrow.record_batches import SLICE_ROWS, is_used
+from kvnode.pipeline.formats.arrow.record_batches import is_used
+from kvnode.pipeline.formats.arrow.sizes import slices_of
 from kvnode.pipeline.formats.key_template import KeyTemplate
 from kvnode.pipeline.formats.reading import FormatError
 
@@ -13,7 +16,7 @@ from kvnode.pipeline.formats.reading import FormatError
 def to_arrow(frame: Any, template: KeyTemplate) -> pa.Table:
     """The index follows the columns. Unused columns have only nulls. Errors: FormatError."""
     columns = [(str(name), column) for name, column in frame.items()]
-    columns += _index_columns(frame, template)
+    columns += _index_columns(frame)
     arrays = [
         _to_array(name, column) if is_used(name, template) else pa.nulls(len(frame))
         for name, column in columns
@@ -21,52 +24,71 @@ def to_arrow(frame: Any, template: KeyTemplate) -> pa.Table:
     return pa.Table.from_arrays(arrays, names=[name for name, _ in columns])
 
 
-def _index_columns(frame: Any, template: KeyTemplate) -> Iterator[tuple[str, Any]]:
-    """Yields the levels of the index, except row numbers and copies of a column."""
+def _index_columns(frame: Any) -> Iterator[tuple[str, Any]]:
+    """Yields the levels of the index, except copies of a column."""
     for number in range(frame.index.nlevels):
         level = frame.index.get_level_values(number)
-        name = f"__index_level_{number}__" if level.name is None else str(level.name)
-        if level.name is not None:
-            if level.name in frame.columns and level.array.equals(frame[level.name].array):
-                continue
-        elif level.dtype.kind in "iu" and name not in template.needed_fields:
-            continue  # A filter leaves gaps in these numbers.
-        yield name, level
+        if level.name is None:
+            yield f"__index_level_{number}__", level
+        elif not (level.name in frame.columns and level.array.equals(frame[level.name].array)):
+            yield str(level.name), level
 
 
 def _to_array(name: str, column: Any) -> pa.Array | pa.ChunkedArray:
-    error = FormatError(
+    for convert in _as_one_type, _as_json:
+        try:
+            if (array := convert(column)) is not None:
+                return array
+        except MemoryError:
+            raise
+        except pa.ArrowException, OverflowError, RecursionError, TypeError, ValueError:
+            continue  # these may quote a value
+    raise FormatError(
         0,
         f"the column {name} has values that no type of Arrow holds unchanged; "
         "give them one type, as with astype(str), or drop the column",
     )
-    try:
-        array = pa.array(column, from_pandas=True)
-        # pyarrow infers one type for Python's objects, and then makes each of them fit.
-        is_inferred = getattr(column.dtype, "categories", column).dtype == object
-        if is_inferred and array.type != pa.string() and not _has_same_values(column, array):
-            raise error
-    except MemoryError:
-        raise
-    except pa.ArrowException, OverflowError, TypeError, ValueError:  # these may quote a value
-        raise error from None
-    return array
 
 
-def _has_same_values(column: Any, array: pa.Array | pa.ChunkedArray) -> bool:
-    slices = (array.slice(start, SLICE_ROWS) for start in range(0, len(array), SLICE_ROWS))
-    values = (value for part in slices for value in part.to_pylist())
-    return all(map(_is_same, column, values, strict=True))
+def _as_one_type(column: Any) -> pa.Array | pa.ChunkedArray | None:
+    """pyarrow infers one type for Python's objects, and then makes each of them fit."""
+    array = pa.array(column, from_pandas=True)
+    is_inferred = getattr(column.dtype, "categories", column).dtype == object
+    if not is_inferred or array.type == pa.string():
+        return array
+    batches = pa.table([array], ["values"]).to_batches()
+    slices = (rows for batch in batches for rows, _ in slices_of(batch))
+    values = (value for rows in slices for value in rows.column(0).to_pylist())
+    return array if all(map(_is_same, column, values, strict=True)) else None
+
+
+def _as_json(column: Any) -> pa.Array | pa.ChunkedArray | None:
+    """Dicts and lists of different shapes stay unchanged as JSON, if they have only its types."""
+    if not any(isinstance(value, dict | list) for value in column):
+        return None
+    texts = [None if _is_missing(value) else msgspec.json.encode(value) for value in column]
+    values = (text and msgspec.json.decode(text) for text in texts)
+    if not all(map(_is_same, column, values, strict=True)):
+        return None
+    return pa.json_().wrap_array(pa.array(texts, pa.string()))
+
+
+def _is_missing(value: Any) -> bool:
+    return pandas.isna(value) is True  # for a list, it returns an array
 
 
 def _is_same(given: Any, converted: Any) -> bool:
-    """A missing value of any kind becomes None, and so does a field that only other rows have."""
+    """A missing value of any kind becomes None."""
     if converted is None:
-        return True
+        return _is_missing(given)
     if isinstance(converted, dict):
-        return all(_is_same(given.get(name), value) for name, value in converted.items())
+        return given.keys() == converted.keys() and all(
+            _is_same(given[name], value) for name, value in converted.items()
+        )
     if isinstance(converted, list):
         return all(map(_is_same, given, converted, strict=True))
-    if isinstance(given, bool):  # True equals 1.0
+    if isinstance(converted, float) and not pandas.api.types.is_float(given):  # 1 equals 1.0
+        return False
+    if isinstance(given, bool):  # True equals 1
         return given is converted
     return bool(given == converted)

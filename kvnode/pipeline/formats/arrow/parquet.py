@@ -1,35 +1,48 @@
-"""Reads the rows of a Parquet file, a few at a time."""
+"""Reads the rows of a Parquet file, a few at a time.
+
+pyarrow is not trusted to notice a corrupt file. It takes a page that it can't use for the end of
+its column, so the rows are counted.
+"""
 
 from collections.abc import Iterable, Iterator
 from functools import partial
-from tempfile import SpooledTemporaryFile
 
 import pyarrow as pa
-from pyarrow.parquet import ColumnSchema, FileMetaData, ParquetFile
+from pyarrow import types
+from pyarrow.parquet import ParquetFile
 
-from kvnode.base.limits import MIB, PIPELINE_SPOOL_BYTES
-from kvnode.pipeline.formats.arrow.record_batches import (
-    SLICE_ROWS,
-    is_used,
-    read_batches,
-    unfit_column,
-)
+from kvnode.base.limits import MIB
+from kvnode.pipeline.formats.arrow.parquet_types import checked_schema
+from kvnode.pipeline.formats.arrow.record_batches import is_used, read_batches
+from kvnode.pipeline.formats.arrow.sizes import SLICE_BYTES, SLICE_ROWS, VALUE_BYTES_MIN
 from kvnode.pipeline.formats.key_template import KeyTemplate, describe_fields
-from kvnode.pipeline.formats.reading import Allowance, FormatError, RowBlock
+from kvnode.pipeline.formats.reading import EXPANSION_FACTOR, Allowance, FormatError, RowBlock
 from kvnode.pipeline.formats.row_fields import Partition
+from kvnode.pipeline.spool import TemporaryFile
 
 _COMPRESSION_FACTOR = 10
 """Parquet is compressed, and stores nulls in no space. So it may expand this much more than CSV."""
-_CORRUPT = "this is no complete Parquet file, or it is corrupt or encrypted; write or copy it again"
+_MEASURED_ROWS = 32
+"""Rows of an unknown size are read this many at a time. That adds 0.25 s for a million."""
+_BATCH_BYTES = 4 * SLICE_BYTES
+
+_READ_ERRORS = pa.ArrowException, OSError, ValueError, TypeError, LookupError, OverflowError
+"""The last four are for what pandas has added."""
+_CORRUPT = (
+    "this is no complete Parquet file, it is corrupt, or pyarrow can't read its values; "
+    "write or copy it again"
+)
+_ENCRYPTED = "this Parquet file is encrypted, or some of its columns are; decrypt it first"
 _UNKNOWN_TYPE = (
     "a column has a type that pyarrow can't read, such as Int128 of Polars; "
     "cast or drop that column, and write the file again"
 )
 _TOO_LARGE = (
-    "compression makes this file too large: over 1,000 times its size; "
-    "if you trust it, read it in Python, and pass a Table"
+    "Parquet's compression makes the source too large: over "
+    f"{_COMPRESSION_FACTOR * EXPANSION_FACTOR:,} times its size. If you trust the file, read it in "
+    "Python and pass a pipeline.Table, or convert it to JSONL with "
+    """`duckdb -c "COPY (FROM read_parquet('FILE')) TO 'OUTPUT' (FORMAT json)"`"""
 )
-_VALUE_BYTES_MIN = 8  # even a null takes this much memory
 
 
 def read(
@@ -41,79 +54,133 @@ def read(
 ) -> Iterator[RowBlock | FormatError]:
     """Reads a file that is given as its blocks. `is_part` says that it was found in a directory.
 
-    Errors: FormatError, also without a template.
+    Errors: FormatError, also without a template. OSError if the temporary folder is full.
     """
     # The file's index is at its end, and a pipe can't seek.
-    with SpooledTemporaryFile(PIPELINE_SPOOL_BYTES) as copy:
+    with TemporaryFile() as copy:
         for block in blocks:
             copy.write(block)
-        allowance.add_input((_COMPRESSION_FACTOR - 1) * copy.tell())
-        open_file = partial(
-            ParquetFile, copy, buffer_size=MIB, pre_buffer=False, page_checksum_verification=True
-        )
+        allowance.add_input((_COMPRESSION_FACTOR - 1) * copy.tell(), _TOO_LARGE)
         try:
-            file = open_file()
-            schema = file.schema_arrow
+            file = _open(copy)
             if template is None:
-                fields = describe_fields([*dict.fromkeys([*schema.names, *partition])])
+                fields = describe_fields([*dict.fromkeys([*file.schema_arrow.names, *partition])])
                 raise FormatError(0, f"Parquet needs --key-template; {fields}")
-            _refuse_intervals(file, template)
-            size = _rows_per_batch(file.metadata, allowance.bytes_max)
-            batches = file.iter_batches(size, use_threads=False)
-            if names := _int96_columns(file, template):
-                in_microseconds = open_file(coerce_int96_timestamp_unit="us")
-                coarse_batches = in_microseconds.iter_batches(size, use_threads=False)
-                batches = map(
-                    partial(_with_exact_times, names), batches, coarse_batches, strict=True
-                )
+            schema = checked_schema(file, template)
+            _check_footer(file, allowance.bytes_max)
+            batches = _Columns(copy, file, template, allowance.bytes_max).batches()
             file_rows = None if is_part else file.metadata.num_rows
             yield from read_batches(schema, batches, template, partition, file_rows)
-        except pa.ArrowNotImplementedError:
-            raise FormatError(0, _UNKNOWN_TYPE) from None
         except MemoryError:
             raise
-        # pyarrow's messages may quote a value. The last four are for what pandas has added.
-        except pa.ArrowException, OSError, ValueError, TypeError, LookupError, OverflowError:
-            raise FormatError(0, _CORRUPT) from None
+        except _READ_ERRORS as error:
+            raise FormatError(0, _reason_of(error)) from None
 
 
-def _rows_per_batch(metadata: FileMetaData, bytes_max: int) -> int:
-    """Returns how many rows fit into `bytes_max`, by the sizes that the file declares.
+def _open(copy: TemporaryFile, **options: object) -> ParquetFile:
+    return ParquetFile(
+        copy, buffer_size=MIB, pre_buffer=False, page_checksum_verification=True, **options
+    )
 
-    Errors: FormatError if the whole file does not fit.
-    """
-    widths = [max(column.length, _VALUE_BYTES_MIN) for column in metadata.schema]
-    file_bytes, row_bytes_max = 0, 1
-    for group in map(metadata.row_group, range(metadata.num_row_groups)):
-        row_bytes = 0
-        for number, width in enumerate(widths):
-            chunk = group.column(number)
+
+def _reason_of(error: Exception) -> str:
+    """pyarrow's own message may quote a value."""
+    if isinstance(error, pa.ArrowNotImplementedError) or "Logical type Undefined" in str(error):
+        return _UNKNOWN_TYPE
+    return _ENCRYPTED if "decrypt" in str(error) else _CORRUPT
+
+
+def _check_footer(file: ParquetFile, bytes_max: int) -> None:
+    """Checks the sizes and counts that the file declares. Errors: FormatError, and pyarrow's."""
+    widths = [max(leaf.length, VALUE_BYTES_MIN) for leaf in file.schema]
+    file_bytes = row_count = 0
+    for number in range(file.num_row_groups):
+        # `group.column` aborts the process if that column's metadata is encrypted or invalid. A
+        # read of no rows decodes the same metadata, and raises an error instead.
+        next(file.reader.iter_batches(0, [number], use_threads=False), None)
+        group = file.metadata.row_group(number)
+        row_count += group.num_rows
+        for leaf, width in enumerate(widths):
+            chunk = group.column(leaf)
             file_bytes += max(chunk.total_uncompressed_size, chunk.num_values * width, 0)
-            # A chunk may consist of one string, which a dictionary repeats in each row.
-            if chunk.physical_type == "BYTE_ARRAY":
-                row_bytes += chunk.total_uncompressed_size
-        row_bytes_max = max(row_bytes_max, row_bytes)
+    _check_row_count(row_count, file.metadata.num_rows)
     if file_bytes > bytes_max:
         raise FormatError(0, _TOO_LARGE)
-    return min(SLICE_ROWS, bytes_max // row_bytes_max)
 
 
-def _used_leaves(file: ParquetFile, template: KeyTemplate) -> Iterator[tuple[str, ColumnSchema]]:
-    """Yields each column of Parquet that is in use, with the name of the field that contains it."""
-    for path, leaf in zip(file.reader.column_paths, file.schema, strict=True):
-        if is_used(path[0], template):
-            yield path[0], leaf
+def _check_row_count(found: int, declared: int) -> None:
+    if found != declared:
+        raise FormatError(
+            0,
+            f"this Parquet file gives {found:,} rows where its footer has {declared:,}, so it is "
+            "corrupt, or has pages that pyarrow can't read; write or copy it again",
+        )
 
 
-def _refuse_intervals(file: ParquetFile, template: KeyTemplate) -> None:
-    """pyarrow would pass an interval as 12 bytes."""
-    for name, leaf in _used_leaves(file, template):
-        if leaf.converted_type == "INTERVAL":
-            raise unfit_column(name, "the type INTERVAL")
+class _Columns:
+    """Reads the columns that are in use. Errors: FormatError, and those of pyarrow."""
+
+    def __init__(
+        self, copy: TemporaryFile, file: ParquetFile, template: KeyTemplate, bytes_max: int
+    ) -> None:
+        self._file = file
+        self._bytes_left = bytes_max
+        names = [path[0] for path in file.reader.column_paths]
+        self._leaves = [leaf for leaf, name in enumerate(names) if is_used(name, template)]
+        small = {field.name for field in file.schema_arrow if _has_small_values(field.type)}
+        self._measured_leaves = [leaf for leaf in self._leaves if names[leaf] not in small]
+        self._int96_names = {
+            names[leaf] for leaf in self._leaves if file.schema[leaf].physical_type == "INT96"
+        }
+        self._coarse = _open(copy, coerce_int96_timestamp_unit="us") if self._int96_names else None
+
+    def batches(self) -> Iterator[pa.RecordBatch]:
+        """Yields all rows of the file, or raises an error."""
+        row_count = 0
+        for group in range(self._file.num_row_groups):
+            for batch in self._batches_of(group):
+                row_count += len(batch)
+                yield batch
+        _check_row_count(row_count, self._file.metadata.num_rows)
+
+    def _batches_of(self, group: int) -> Iterator[pa.RecordBatch]:
+        size = self._rows_per_batch(group)
+        batches = _read_group(self._file, group, self._leaves, size)
+        if self._coarse is None:
+            return batches
+        coarse_batches = _read_group(self._coarse, group, self._leaves, size)
+        exact = partial(_with_exact_times, self._int96_names)
+        return map(exact, batches, coarse_batches, strict=True)
+
+    def _rows_per_batch(self, group: int) -> int:
+        """Measures the rows first, because the footer does not bound their size.
+
+        A dictionary may repeat one long value in each row, and long values may follow short ones.
+        """
+        bytes_max = 1
+        if self._measured_leaves:
+            batches = _read_group(self._file, group, self._measured_leaves, _MEASURED_ROWS)
+            for size in map(pa.RecordBatch.get_total_buffer_size, batches):
+                bytes_max = max(bytes_max, size)
+                self._bytes_left -= size
+                if self._bytes_left < 0:
+                    raise FormatError(0, _TOO_LARGE)
+        if bytes_max > _BATCH_BYTES:  # the pool would keep the large buffers, and then take more
+            pa.default_memory_pool().release_unused()
+        rows_max = _MEASURED_ROWS * _BATCH_BYTES // bytes_max
+        return max(1, min(rows_max, SLICE_ROWS))
 
 
-def _int96_columns(file: ParquetFile, template: KeyTemplate) -> set[str]:
-    return {name for name, leaf in _used_leaves(file, template) if leaf.physical_type == "INT96"}
+def _has_small_values(kind: pa.DataType) -> bool:
+    """A column that stays a dictionary has only an index in each row."""
+    return bool(types.is_primitive(kind) or types.is_decimal(kind) or types.is_dictionary(kind))
+
+
+def _read_group(
+    file: ParquetFile, group: int, leaves: list[int], batch_rows: int
+) -> Iterator[pa.RecordBatch]:
+    """The names that `ParquetFile.iter_batches` takes are ambiguous if one has a dot."""
+    yield from file.reader.iter_batches(batch_rows, [group], leaves, use_threads=False)
 
 
 def _with_exact_times(

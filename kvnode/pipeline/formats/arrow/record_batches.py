@@ -1,14 +1,18 @@
 """Reads the rows of Arrow's record batches. A row's number, from 1, takes the place of its line."""
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
 import msgspec
 import pyarrow as pa
+from pyarrow import types
 
+from kvnode.base.limits import MIB, REQUEST_BYTES_CEILING
 from kvnode.pipeline.formats.arrow import json_columns
 from kvnode.pipeline.formats.arrow.json_columns import FAULT_MARK, as_lines
+from kvnode.pipeline.formats.arrow.sizes import slices_of
 from kvnode.pipeline.formats.key_template import KeyTemplate, describe_fields
 from kvnode.pipeline.formats.reading import FormatError, RowBlock
 from kvnode.pipeline.formats.row_fields import (
@@ -20,8 +24,8 @@ from kvnode.pipeline.formats.row_fields import (
     row_names,
 )
 
-SLICE_ROWS = 1000
-"""This many rows are converted at once. A data frame may be a single batch."""
+_UNNAMED_INDEX = re.compile(r"__index_level_\d+__")
+_TOO_LARGE = f"the row has over {REQUEST_BYTES_CEILING // MIB} MiB, which no key can hold"
 
 _Column = Callable[[pa.RecordBatch, int], bytes]
 """Gets a batch and the number of rows before it, and returns a line of JSON for each row."""
@@ -55,12 +59,16 @@ def read_batches(
         for field in schema
     )
 
+    stored_names = [name for name in schema.names if name in columns]
     done = 0
     for batch in batches:
-        for start in range(0, len(batch), SLICE_ROWS):
-            rows = batch.slice(start, SLICE_ROWS)
-            fields = {name: column(rows, done) for name, column in columns.items()}
-            yield from _blocks(fields, range(done + 1, done + 1 + len(rows)), template, is_raw)
+        for rows, size in slices_of(batch.select(stored_names)):
+            numbers = range(done + 1, done + 1 + len(rows))
+            if size > REQUEST_BYTES_CEILING:  # its JSON would take several times that memory
+                yield FormatError(numbers[0], _TOO_LARGE)
+            else:
+                fields = {name: column(rows, done) for name, column in columns.items()}
+                yield from _blocks(fields, numbers, template, is_raw)
             done += len(rows)
 
 
@@ -78,8 +86,42 @@ def _find_columns(
     for name in template.needed_fields:
         if name not in names:
             raise FormatError(0, f"the field {{{name}}} is missing; {describe_fields(names)}")
-    fields = [field for field in schema if is_used(field.name, template)]
-    return {field.name: _stored_column(field) for field in fields} | implied
+    columns = {}
+    for field in schema:
+        if field.name in template.fields:
+            _check_key_type(field.name, field.type)
+        is_needed = field.name in template.needed_fields
+        if is_needed or (is_used(field.name, template) and not _has_row_numbers(field, schema)):
+            columns[field.name] = _stored_column(field)
+    return columns | implied
+
+
+def _check_key_type(name: str, kind: pa.DataType) -> None:
+    """Refuses a type whose JSON is not the key that the table's author has in mind."""
+    if types.is_dictionary(kind):
+        _check_key_type(name, kind.value_type)
+    elif types.is_floating(kind):
+        raise FormatError(
+            0,
+            f"the key's field {{{name}}} is a float, which would give a key such as 1001.0; cast "
+            'it to an integer, as with astype("Int64") in pandas, or to a decimal or a string',
+        )
+    elif json_columns.is_binary(kind):
+        raise FormatError(
+            0,
+            f"the key's field {{{name}}} is binary, which would give a key in base64; "
+            'cast it to a string, as with str.decode("utf-8") or map(bytes.hex) in pandas',
+        )
+
+
+def _has_row_numbers(field: pa.Field, schema: pa.Schema) -> bool:
+    """Recognizes the unnamed index of pandas. It becomes a column once a filter has left gaps."""
+    if not (_UNNAMED_INDEX.fullmatch(field.name) and types.is_integer(field.type)):
+        return False
+    # A named index gets this name too, if a column has its own.
+    columns = (schema.pandas_metadata or {}).get("columns", ())
+    names = [column["name"] for column in columns if column.get("field_name") == field.name]
+    return names in ([], [None], [field.name])
 
 
 def _stored_column(field: pa.Field) -> _Column:

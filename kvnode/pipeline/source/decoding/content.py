@@ -8,15 +8,18 @@ import shutil
 import zlib
 from collections.abc import Iterator
 from gzip import BadGzipFile, GzipFile
-from tempfile import SpooledTemporaryFile
 from typing import BinaryIO, NamedTuple
 
-from kvnode.base.limits import PIPELINE_SPOOL_BYTES
 from kvnode.pipeline.formats.detection import without_gzip_suffix
-from kvnode.pipeline.formats.reading import Allowance, FormatError
+from kvnode.pipeline.formats.reading import EXPANSION_FACTOR, Allowance, FormatError
+from kvnode.pipeline.spool import TemporaryFile
 
 _GZIP_MAGIC = b"\x1f\x8b"
 _BLOCK_BYTES = 64 << 10
+_TOO_LARGE = (
+    f"compression makes the source too large: over {EXPANSION_FACTOR} times its size. If you trust "
+    "a gzip file, decompress it with `gzip -dc FILE > OUTPUT`, and import that file instead"
+)
 
 
 class Content(NamedTuple):
@@ -51,10 +54,10 @@ def _decompressed(start: bytes, rest: BinaryIO, allowance: Allowance) -> Iterato
     if not start:  # GzipFile would accept it
         raise _corrupt("it is empty")
     # The limit depends on the whole size, which a pipe reveals only at its end.
-    with SpooledTemporaryFile(PIPELINE_SPOOL_BYTES) as copy:
+    with TemporaryFile() as copy:
         copy.write(start)
         shutil.copyfileobj(rest, copy)
-        allowance.add_input(copy.tell())
+        allowance.add_input(copy.tell(), _TOO_LARGE)
         copy.seek(0)
         try:
             with GzipFile(fileobj=copy, mode="rb") as file:

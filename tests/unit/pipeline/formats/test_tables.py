@@ -93,6 +93,11 @@ def test_numbers_keep_their_digits(name: str, frame: str, number: str) -> None:
     assert records(table(name, text)) == {number: f'{{"sku":{number},"\\u00e9":[{number}]}}'}
 
 
+def test_an_id_that_has_become_a_float() -> None:
+    assert "{sku} is a float" in refusal(table("a.jsonl", '{"sku": 1001.0}'))
+    assert [*records(table("a.jsonl", '{"sku": "1.0", "price": 1.0}'))] == ["1.0"]
+
+
 @pytest.mark.parametrize(
     ("name", "text", "line", "reason"),
     [
