@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from kvnode import Client
 from tests.support.checkers.pages import CONSOLE, PYTHON, check_console
 from tests.support.servers.node import ROOT, Node
 
@@ -39,12 +40,22 @@ def test_examples_print_the_documented_output(page: str, section: str, tmp_path:
     check_examples(page, section, tmp_path)
 
 
-def test_the_example_that_writes_csv(tmp_path: Path) -> None:
-    page = "docs/guides/batch-ingestion.md"
-    [to_csv] = re.findall(r"^python - <<'EOF'\n(.*?)^EOF", (ROOT / page).read_text(), re.S | re.M)
-    (tmp_path / "rows.jsonl").write_text('{"sku":"007","n":9007199254740993}\n{"sku":"NA"}\n')
-    subprocess.run([sys.executable, "-c", to_csv], cwd=tmp_path, check=True, timeout=120)
-    assert (tmp_path / "rows.csv").read_text() == "sku,n\n007,9007199254740993\nNA,\n"
+@pytest.mark.slow(seconds=5)
+def test_the_way_back_keeps_every_digit(tmp_path: Path) -> None:
+    text = (ROOT / "docs/guides/batch-ingestion.md").read_text()
+    code, _ = PYTHON.findall(text.partition("### Get a table back")[2])[0]
+    types = "decimal128(38, 2), 'n': pa.int64(), 'day': pa.date32(), 'sold': pa.bool_()"
+    code = code.replace("decimal128(12, 2)", types)
+    price, number = "12345678901234567890.10", 2**53 + 1
+    rows = {
+        "/prices/1": f'{{"sku":"007","price":{price},"n":{number}}}',
+        "/prices/2": '{"sku":"NA","day":"2027-01-05","sold":true}',
+    }
+    with Node(tmp_path / "data") as node, Client(node.endpoint, timeout=60) as client:
+        client.put_batch(rows)
+        command = [sys.executable, "-c", code.replace("127.0.0.1:2379", node.address)]
+        printed = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=120)
+    assert printed.splitlines()[1:] == [f",007,{price},{number},,", ",NA,,,2027-01-05,True"]
 
 
 def check_examples(page: str, section: str, tmp_path: Path) -> None:
