@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from textwrap import indent
 
+from kvnode.base.system.interrupts import Terminated
 from kvnode.conformance.adapter import Adapter, MissingPart
 from kvnode.conformance.cluster import Cluster, temporary_cluster
 from kvnode.conformance.proxy import Proxy
@@ -21,7 +22,7 @@ def run(
     try:
         return asyncio.run(_run_all(cases, command, timeout_seconds, trace))
     except asyncio.CancelledError:
-        raise KeyboardInterrupt from None
+        raise Terminated from None
 
 
 async def _run_all(

@@ -93,6 +93,6 @@ def test_interruption_leaves_nothing(tmp_path: Path, signum: int) -> None:
     ) as process:
         pid = next(line.split()[1] for line in process.stdout if "stderr" in line)
         process.send_signal(signum)
-        assert process.wait() == 5
+        assert process.wait() == (-signum if signum == signal.SIGINT else 5)
     assert not Path("/proc", pid).exists()
     assert list(tmp_path.iterdir()) == []
