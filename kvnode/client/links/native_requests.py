@@ -251,8 +251,7 @@ class OpenRequests:
                 again.append(request)
             else:
                 self.fail(request, UncertainError(f"{reason}; {IN_DOUBT}"))
-        again.sort(key=lambda request: (_resend_order(request), request.id))
-        self.queue.extendleft(reversed(again))
+        self.queue = deque(sorted([*again, *self.queue], key=_resend_order))
         self.sent.clear()
         self.abandoned.clear()
         self._unanswered_bytes = 0
@@ -316,7 +315,9 @@ class OpenRequests:
 
 
 def _resend_order(request: NativeRequest) -> float:
-    """A sort key: writes by their sequence numbers, and then the requests without one."""
+    """A sort key: keep-alives, writes by their sequence numbers, and then the other requests."""
+    if request.kind == Kind.LEASE_KEEP_ALIVE:
+        return 0
     return request.sequence or inf
 
 
