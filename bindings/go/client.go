@@ -18,6 +18,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"kvnode/internal/zmtp"
 	"kvnode/kvnodepb"
 )
 
@@ -33,11 +34,20 @@ const (
 type Config struct {
 	Endpoints      []string // native URLs, such as tcp://127.0.0.1:2382
 	User, Password string   // needed if authentication is on
+	Curve          *Curve   // needed if the members have --zmq-key-file
+}
+
+// Curve encrypts all connections. The client sends nothing to a server that can't prove that it has
+// the key. Each key is 40 characters of Z85, and white space around it is ignored.
+type Curve struct {
+	ServerKey string // the members' public key, as `kvnode zmq-key` prints it
+	SecretKey string // the client's own key, as `kvnode zmq-key` writes it to a file
 }
 
 // Client is safe for concurrent use. Concurrent calls share messages.
 type Client struct {
 	config     Config
+	keys       *zmtp.Keys // nil for plain text
 	alive      context.Context
 	end        context.CancelCauseFunc
 	goroutines sync.WaitGroup
@@ -69,6 +79,12 @@ func New(config Config) (*Client, error) {
 			return nil, fmt.Errorf("kvnode: write the endpoint %q as tcp://HOST:PORT", endpoint)
 		}
 		c.addresses.endpoints = append(c.addresses.endpoints, parsed)
+	}
+	if config.Curve != nil {
+		var err error
+		if c.keys, err = zmtp.ParseKeys(config.Curve.ServerKey, config.Curve.SecretKey); err != nil {
+			return nil, fmt.Errorf("kvnode: Config.Curve: %w", err)
+		}
 	}
 	c.alive, c.end = context.WithCancelCause(context.Background())
 	return c, nil
@@ -130,7 +146,7 @@ func (c *Client) reconnect(ctx context.Context) (*connection, error) {
 	defer cancel()
 	// Opening a session needs a quorum, which a serializable read does not. So this only resumes one.
 	resumed, _ := session.header()
-	socket, err := dial(ctx, address, c.hello(resumed, false))
+	socket, err := dial(ctx, address, c.keys, c.hello(resumed, false))
 	if ctx.Err() != nil {
 		c.helloTimeouts++
 	} else if codeOf(err) != ErrUnavailable {

@@ -1,10 +1,11 @@
 // These tests cover what `kvnode conformance` does not. They write to the empty cluster in
-// KVNODE_TEST_ENDPOINT.
+// KVNODE_TEST_ENDPOINT. KVNODE_TEST_CURVE is Config.Curve as JSON, if it needs keys.
 package kvnode_test
 
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -28,11 +29,18 @@ func must[T any](value T, err error) T {
 	return value
 }
 
+func testCurve() (curve *kvnode.Curve) {
+	if text := os.Getenv("KVNODE_TEST_CURVE"); text != "" {
+		must(0, json.Unmarshal([]byte(text), &curve))
+	}
+	return curve
+}
+
 func connect(t *testing.T, endpoint string) (*kvnode.Client, context.Context, []byte) {
 	if endpoint == "" {
 		t.Skip("KVNODE_TEST_ENDPOINT is not set")
 	}
-	client := must(kvnode.New(kvnode.Config{Endpoints: []string{endpoint}}))
+	client := must(kvnode.New(kvnode.Config{Endpoints: []string{endpoint}, Curve: testCurve()}))
 	t.Cleanup(client.Close)
 	return client, t.Context(), []byte(t.Name())
 }

@@ -41,8 +41,8 @@ type connection struct {
 	opening            bool // a HELLO is waiting for its response
 	lastID             uint32
 	pending            map[uint32]*exchange
-	waiting            []*exchange // requests that have not been sent
-	control            []message   // messages that need no credit
+	waiting            sendQueue
+	control            []message // messages that need no credit
 	credit, creditUsed uint64
 	pings              uint32
 	timedID            uint32 // of the oldest request at the last PING, or 0
@@ -169,14 +169,27 @@ func (c *connection) start(r request) *exchange {
 	if c.alive.Err() != nil {
 		c.fail(r.id)
 	} else if r.kind == kindWatch {
-		m := message{opcode: opRequests}
-		m.add(r)
-		c.control = append(c.control, m)
+		c.control = append(c.control, streamMessage(r))
 	} else {
-		c.waiting = append(c.waiting, e)
+		c.waiting.push(e)
 	}
 	c.wake.notify()
 	return e
+}
+
+// continueStream sends a further request on a stream.
+func (c *connection) continueStream(stream *exchange, body []byte) {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	c.control = append(c.control, streamMessage(request{id: stream.id, kind: stream.kind, body: body}))
+	c.wake.notify()
+}
+
+// streamMessage returns a message of its own for a stream's request, which needs no credit.
+func streamMessage(r request) message {
+	m := message{opcode: opRequests}
+	m.add(r)
+	return m
 }
 
 // next waits for the exchange's next response. It returns a refusal as an error.
@@ -211,7 +224,7 @@ func (c *connection) failPending() {
 	for id := range c.pending {
 		c.fail(id)
 	}
-	c.waiting = nil
+	c.waiting = sendQueue{}
 }
 
 func (c *connection) fail(id uint32) {
@@ -326,11 +339,10 @@ func (c *connection) takeOutgoing(buffer []byte) (outgoing []message, more bool)
 	defer c.mutex.Unlock()
 	m := message{opcode: opRequests, payload: buffer}
 	m.session, m.lowestOpen = c.currentSession().header()
-	for len(c.waiting) > 0 {
-		e := c.waiting[0]
+	for e := c.waiting.first(); e != nil; e = c.waiting.first() {
 		cost := uint64(requestItemBytes + len(e.body))
 		if cost > c.credit { // It would end the connection. The gateway checks the lower limits.
-			c.waiting = c.waiting[1:]
+			c.waiting.pop()
 			c.deliver(response{id: e.id, code: ErrRequestTooLarge})
 			continue
 		}
@@ -343,7 +355,7 @@ func (c *connection) takeOutgoing(buffer []byte) (outgoing []message, more bool)
 		}
 		e.creditUsed = cost
 		c.creditUsed += cost
-		c.waiting = c.waiting[1:]
+		c.waiting.pop()
 		m.add(e.request)
 	}
 	outgoing = c.control
@@ -369,7 +381,7 @@ func (c *connection) readLoop() error {
 func (c *connection) handle(m message) error {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	if len(c.waiting) > 0 { // The message may free some credit.
+	if c.waiting.first() != nil { // The message may free some credit.
 		c.wake.notify()
 	}
 	switch m.opcode {

@@ -27,6 +27,7 @@ const (
 	opTaken     = 12
 	opLeaving   = 13
 	opPiece     = 14
+	opProof     = 16
 )
 
 const (

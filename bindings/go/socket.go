@@ -1,54 +1,27 @@
 package kvnode
 
 import (
-	"bufio"
 	"context"
+	"crypto/rand"
+	"errors"
 	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/go-zeromq/zmq4"
-	"github.com/go-zeromq/zmq4/security/null"
 	"google.golang.org/protobuf/proto"
 
+	"kvnode/internal/zmtp"
 	"kvnode/kvnodepb"
 )
 
-const bufferBytes = 2 * pieceBytes
-
-// A bufferedConn saves system calls, because zmq4 reads and writes each frame in two or three parts.
-type bufferedConn struct {
-	net.Conn
-	reader  *bufio.Reader
-	writing sync.Mutex    // zmq4 also writes while it receives, to answer a PING of ZMTP
-	writer  *bufio.Writer // nil during zmq4's handshake, which would not flush it
-}
-
-func (c *bufferedConn) Read(data []byte) (int, error) {
-	return c.reader.Read(data)
-}
-
-func (c *bufferedConn) Write(data []byte) (int, error) {
-	if c.writer == nil {
-		return c.Conn.Write(data)
-	}
-	c.writing.Lock()
-	defer c.writing.Unlock()
-	return c.writer.Write(data)
-}
-
-func (c *bufferedConn) flush() error {
-	c.writing.Lock()
-	defer c.writing.Unlock()
-	return c.writer.Flush()
-}
+var errNoProof = errors.New("the server did not prove that it has the CURVE key, so it may be an impostor")
 
 // A socket is a DEALER on one TCP connection, so it never reconnects by itself.
 type socket struct {
-	tcp       *bufferedConn
-	dealer    *zmq4.Conn
+	tcp       net.Conn
+	dealer    *zmtp.Conn
 	limits    kvnodepb.HelloOk
 	sending   sync.Mutex
 	frame     []byte       // the sender's buffer
@@ -58,7 +31,8 @@ type socket struct {
 }
 
 // dial connects to host:port, sends HELLO and waits for HELLO_OK until ctx ends.
-func dial(ctx context.Context, address string, hello *kvnodepb.Hello) (*socket, error) {
+// Without keys, the connection is in plain text.
+func dial(ctx context.Context, address string, keys *zmtp.Keys, hello *kvnodepb.Hello) (*socket, error) {
 	payload, err := proto.Marshal(hello)
 	if err != nil {
 		return nil, err
@@ -68,8 +42,11 @@ func dial(ctx context.Context, address string, hello *kvnodepb.Hello) (*socket, 
 		return nil, connectionLost(err)
 	}
 	keepOpen := context.AfterFunc(ctx, func() { tcp.Close() })
-	s := &socket{tcp: &bufferedConn{Conn: tcp, reader: bufio.NewReaderSize(tcp, bufferBytes)}}
-	if err = s.greet(payload); err != nil {
+	s := &socket{tcp: tcp}
+	if err = s.open(keys); err == nil {
+		err = s.greet(payload)
+	}
+	if err != nil {
 		tcp.Close()
 		if codeOf(err) == 0 {
 			err = connectionLost(err)
@@ -80,12 +57,28 @@ func dial(ctx context.Context, address string, hello *kvnodepb.Hello) (*socket, 
 	return s, nil
 }
 
-func (s *socket) greet(hello []byte) (err error) {
-	if s.dealer, err = zmq4.Open(s.tcp, null.Security(), zmq4.Dealer, nil, false, nil); err != nil {
+// open performs ZeroMQ's handshake. With keys, it then follows "The server's proof" in
+// docs/reference/protocol.md.
+func (s *socket) open(keys *zmtp.Keys) (err error) {
+	routingID := rand.Text()
+	if s.dealer, err = zmtp.Open(s.tcp, keys, routingID); err != nil || keys == nil {
 		return err
 	}
-	s.tcp.writer = bufio.NewWriterSize(s.tcp.Conn, bufferBytes)
-	if err = s.send(message{opcode: opHello, payload: hello}); err != nil {
+	if err = s.send(message{opcode: opProof}); err != nil {
+		return err
+	}
+	proof, err := s.receiveFrame()
+	if err != nil {
+		return err
+	}
+	if proof.opcode != opProof || string(proof.payload) != routingID {
+		return errNoProof
+	}
+	return nil
+}
+
+func (s *socket) greet(hello []byte) error {
+	if err := s.send(message{opcode: opHello, payload: hello}); err != nil {
 		return err
 	}
 	for {
@@ -108,7 +101,7 @@ func (s *socket) send(messages ...message) error {
 			return err
 		}
 	}
-	return s.tcp.flush()
+	return s.dealer.Flush()
 }
 
 // write buffers a message, in pieces if it is long.
@@ -128,24 +121,22 @@ func (s *socket) write(m message) error {
 
 func (s *socket) writeFrame(m message) error {
 	s.frame = m.appendTo(s.frame[:0])
-	return s.dealer.SendMsg(zmq4.NewMsg(s.frame))
+	return s.dealer.Send(s.frame)
+}
+
+func (s *socket) receiveFrame() (message, error) {
+	frame, err := s.dealer.Receive()
+	if err != nil {
+		return message{}, err
+	}
+	s.silent.Store(0)
+	return decodeMessage(reader{[][]byte{frame}, len(frame)}, s.responses)
 }
 
 // receiveWhole returns the next message, which may arrive in pieces.
 func (s *socket) receiveWhole() (message, error) {
 	for {
-		received, err := s.dealer.RecvMsg()
-		if err != nil {
-			return message{}, err
-		}
-		if received.Type == zmq4.CmdMsg {
-			continue
-		}
-		s.silent.Store(0)
-		if len(received.Frames) != 1 {
-			return message{}, errMalformed
-		}
-		m, err := decodeMessage(reader{received.Frames, len(received.Frames[0])}, s.responses)
+		m, err := s.receiveFrame()
 		if m.opcode != opPiece {
 			return m, err
 		}

@@ -16,12 +16,23 @@ const watchWindowBytes = 1 << 20
 
 // Watch yields one response with Created set, and then every event once and in order, across
 // lost connections. It starts and ends with the loop over it, and an error is its last item.
-// After ErrCompacted or ErrStoreReplaced, read the keys again and start a new watch.
+// After ErrCompacted or ErrStoreReplaced, read the keys again and start a new watch. A Mirror does that.
 func (c *Client) Watch(ctx context.Context, r *pb.WatchCreateRequest) iter.Seq2[*pb.WatchResponse, error] {
 	return func(yield func(*pb.WatchResponse, error) bool) {
-		w := watch{create: proto.CloneOf(r), yield: yield}
-		w.create.ProgressNotify, w.create.Fragment = true, false
-		err := c.retry(ctx, func(conn *connection) error { return w.follow(ctx, conn) })
+		w, created := newWatch(r, nil), false
+		handle := func(r *pb.WatchResponse) bool {
+			isNews := len(r.Events) > 0 || !created
+			created = true
+			return !isNews || yield(r, nil)
+		}
+		err := c.retry(ctx, func(conn *connection) error {
+			stream, err := w.open(conn)
+			if err != nil {
+				return err
+			}
+			defer conn.sendControl(opCancel, stream.id)
+			return w.follow(ctx, conn, stream, handle)
+		})
 		if err != nil {
 			yield(nil, err)
 		}
@@ -30,21 +41,39 @@ func (c *Client) Watch(ctx context.Context, r *pb.WatchCreateRequest) iter.Seq2[
 
 type watch struct {
 	create  *pb.WatchCreateRequest // StartRevision is where to resume
-	created bool
-	cluster uint64 // the cluster's ID, once a member has responded
-	seen    int64  // the highest revision that the store is known to have had
-	yield   func(*pb.WatchResponse, error) bool
+	cluster uint64                 // the cluster's ID, once a member has responded
+	seen    int64                  // the highest revision that the store is known to have had
 }
 
-// follow runs the watch on one connection. It returns nil when the caller leaves its loop.
-func (w *watch) follow(ctx context.Context, conn *connection) error {
+// newWatch takes the header of the read that the watch continues, or nil.
+func newWatch(r *pb.WatchCreateRequest, read *pb.ResponseHeader) *watch {
+	w := &watch{create: proto.CloneOf(r), cluster: read.GetClusterId(), seen: read.GetRevision()}
+	w.create.ProgressNotify, w.create.Fragment = true, false
+	return w
+}
+
+// open starts a stream for the watch, which the caller must cancel.
+func (w *watch) open(conn *connection) (*exchange, error) {
 	create := &pb.WatchRequest_CreateRequest{CreateRequest: w.create}
 	body, err := proto.Marshal(&pb.WatchRequest{RequestUnion: create})
 	if err != nil {
-		return err
+		return nil, err
 	}
-	stream := conn.start(request{kind: kindWatch, window: watchWindowBytes, body: body})
-	defer conn.sendControl(opCancel, stream.id)
+	return conn.start(request{kind: kindWatch, window: watchWindowBytes, body: body}), nil
+}
+
+// requestProgress asks the member up to which revision it has sent the stream's events.
+func requestProgress(conn *connection, stream *exchange) {
+	progress := &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}
+	body, _ := proto.Marshal(&pb.WatchRequest{RequestUnion: progress})
+	conn.continueStream(stream, body)
+}
+
+// follow passes the responses of one stream to handle, including Created and progress. It returns
+// nil once handle returns false.
+func (w *watch) follow(
+	ctx context.Context, conn *connection, stream *exchange, handle func(*pb.WatchResponse) bool,
+) error {
 	for {
 		r, err := nextWatchResponse(ctx, conn, stream)
 		if err == nil && r.Created && !r.Canceled {
@@ -65,10 +94,9 @@ func (w *watch) follow(ctx context.Context, conn *connection) error {
 			w.create.StartRevision = max(w.create.StartRevision, r.Header.GetRevision()+1)
 		}
 		w.seen = max(w.seen, r.Header.GetRevision())
-		if (len(r.Events) > 0 || !w.created) && !w.yield(r, nil) {
+		if !handle(r) {
 			return nil
 		}
-		w.created = true
 	}
 }
 

@@ -22,7 +22,7 @@ def assert_serves(node: Node, *command: str) -> None:
             try:
                 lease = client.get("services/shop/1").lease
                 client.put("shop/currency", "CHF")
-                service.wait_line("PUT shop/currency = CHF")
+                service.wait_line("shop/currency = CHF")
                 if revoked:
                     client.revoke(lease)
                 else:

@@ -44,13 +44,17 @@ def test_go_conforms(tmp_path: Path) -> None:
 
 
 @pytest.mark.clients(seconds=150)
-def test_go_tests(tmp_path: Path) -> None:
+@pytest.mark.parametrize("encrypts", [False, True], ids=["plain", "curve"])
+def test_go_tests(tmp_path: Path, encrypts: bool) -> None:
     need(programs.go_binding, "./internal/adapter", tmp_path)
-    with Node(tmp_path / "data") as node:
+    keys = CurveKeys(tmp_path)
+    with Node(tmp_path / "data", *(keys.flags if encrypts else [])) as node:
+        curve = json.dumps(keys.for_go() if encrypts else None)
+        server = {"KVNODE_TEST_ENDPOINT": node.endpoint, "KVNODE_TEST_CURVE": curve}
         programs.build(
-            [programs.tool("go", "/usr/local/go/bin"), "test", "-count=1", "."],
+            [programs.tool("go", "/usr/local/go/bin"), "test", "-count=1", "./..."],
             programs.BINDINGS / "go",
-            {**programs.ENV, "KVNODE_TEST_ENDPOINT": node.endpoint},
+            {**programs.ENV, **server, "CGO_ENABLED": "0"},
         )
 
 

@@ -31,6 +31,10 @@ class CurveKeys:
         del other.credentials
         return other
 
+    def for_go(self) -> dict[str, str]:
+        """Returns the fields of the Go client's `Curve`."""
+        return {"ServerKey": self.server_public.decode(), "SecretKey": self.client_secret.decode()}
+
     def socket_options(self) -> dict[int, bytes]:
         """Returns the options for the client's DEALER."""
         return {

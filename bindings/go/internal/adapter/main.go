@@ -19,7 +19,10 @@ import (
 
 type command struct {
 	kvnode.Config
-	ID, Watch           int
+	ID, Watch, Mirror   int
+	Revision            int64
+	ServerKey           string `json:"server_key"`
+	SecretKey           string `json:"secret_key"`
 	Op, Branch          string
 	Key, Value, Prefix  []byte
 	Lease, Version, TTL int64
@@ -35,6 +38,7 @@ type object = map[string]any
 var (
 	printing sync.Mutex
 	leases   sync.Map // by the id of their command
+	mirrors  sync.Map // likewise
 )
 
 func reply(id int, fields object, err error) {
@@ -109,6 +113,20 @@ func run(ctx context.Context, client *kvnode.Client, c command) (object, error) 
 		return object{}, lease.(*kvnode.Lease).Close()
 	case "watch":
 		return nil, watch(ctx, client, c)
+	case "mirror":
+		mirror, err := client.Mirror(ctx, string(c.Prefix))
+		mirrors.Store(c.ID, mirror)
+		return object{}, err
+	case "view":
+		mirror, _ := mirrors.Load(c.Mirror)
+		return view(ctx, mirror.(*kvnode.Mirror), c.Revision)
+	case "curve":
+		c.Curve = &kvnode.Curve{ServerKey: c.ServerKey, SecretKey: c.SecretKey}
+		encrypted, err := kvnode.New(c.Config)
+		if err == nil {
+			_, err = encrypted.Range(ctx, &pb.RangeRequest{Key: c.Key})
+		}
+		return object{}, err
 	}
 	return nil, fmt.Errorf("unknown op %q", c.Op)
 }
@@ -135,6 +153,17 @@ func watch(ctx context.Context, client *kvnode.Client, c command) error {
 	return errors.New("the watch ended without an error")
 }
 
+func view(ctx context.Context, mirror *kvnode.Mirror, revision int64) (object, error) {
+	err := mirror.WaitForRevision(ctx, revision)
+	stale := mirror.Stale() // before the snapshot, because the mirror may catch up in between
+	values, revision := mirror.Snapshot()
+	kvs := []object{}
+	for key, value := range values {
+		kvs = append(kvs, object{"key": []byte(key), "value": []byte(value)})
+	}
+	return object{"kvs": kvs, "revision": revision, "stale": stale}, err
+}
+
 // notNil keeps an empty value from becoming JSON's null.
 func notNil(value []byte) []byte {
 	return append([]byte{}, value...)
@@ -152,7 +181,7 @@ func main() {
 		switch c.Op {
 		case "connect":
 			client, err = kvnode.New(c.Config)
-			parts := []string{"login", "put_batch", "range", "txn", "lease", "watch", "deadline"}
+			parts := []string{"login", "put_batch", "range", "txn", "lease", "watch", "mirror", "deadline", "curve"}
 			reply(c.ID, object{"parts": parts}, err)
 		case "cancel":
 			cancels[c.Watch]()
