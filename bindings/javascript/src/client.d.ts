@@ -76,14 +76,20 @@ export class Client {
   ): Promise<Watch>;
 
   /**
+   * Lists the keys with a prefix, and returns once the mirror follows their changes. An empty
+   * prefix selects all keys.
+   */
+  mirror(prefix: Data): Promise<Mirror>;
+
+  /**
    * Grants a lease of `ttl` seconds, and keeps renewing it. Failover from a frozen member takes
    * 3 s, so choose 10 or more.
    */
   lease(ttl: Integer): Promise<Lease>;
 
   /**
-   * Ends the session, all requests and watches, and the renewals of leases. An open client keeps
-   * the program running.
+   * Ends the session, all requests, watches and mirrors, and the renewals of leases. An open client
+   * keeps the program running.
    */
   close(): Promise<void>;
 }
@@ -91,10 +97,46 @@ export class Client {
 /**
  * Read it with `for await`: each step has the events of whole revisions. After a KvnodeError with
  * the code COMPACTED or a StoreReplacedError, read the keys again and start a new watch.
+ * A Mirror does that.
  */
 export interface Watch extends AsyncIterable<Event[]> {
   /** Ends the watch and the loop that reads it. Leaving the loop does the same. */
   cancel(): void;
+}
+
+/**
+ * A copy in memory of the keys with a prefix, which a watch keeps up to date. It shows only whole
+ * revisions, and changes only while the program awaits. After a compaction or a restore, it lists
+ * the keys again. Keys include the prefix, and reading sends no request.
+ */
+export interface Mirror {
+  /** The revision that the mirror shows. */
+  readonly revision: bigint;
+  /**
+   * Whether the mirror may be missing changes, because no member serves it or it is still catching
+   * up. It takes about 3 s to notice a member that has frozen.
+   */
+  readonly stale: boolean;
+  /** The refusal that keeps it stale, such as PERMISSION_DENIED. It tries again every 5 s. */
+  readonly error: Error | null;
+  /** Returns a key's value. A key without the prefix throws a RangeError. */
+  get(key: Data): Buffer | undefined;
+  /** Returns a copy of all keys and values, sorted by key. */
+  snapshot(): { key: Buffer; value: Buffer }[];
+  /**
+   * First yields all keys, and then the keys that have changed since the previous step. A deleted
+   * key has no value. Each step is sorted by key, and ends at a whole revision. A slow reader gets
+   * only the newest state of each key. The loop ends when the mirror or the client is closed.
+   */
+  changes(): AsyncIterable<{ key: Buffer; value: Buffer | undefined }[]>;
+  /**
+   * Returns once the mirror has all changes up to a revision, such as that of the caller's own
+   * write. It is rejected with TIMEOUT after `timeout` ms, which is the client's by default, and
+   * with CANCELLED after a `close`.
+   */
+  waitForRevision(revision: Integer, options?: { timeout?: number }): Promise<void>;
+  /** Stops the updates. The mirror keeps its contents, and is stale. */
+  close(): void;
 }
 
 export interface Lease {

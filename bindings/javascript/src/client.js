@@ -2,13 +2,12 @@
 // client.d.ts documents the methods and their options.
 
 import { isMainThread } from 'node:worker_threads';
-import {
-  asBytes, asOptions, asPuts, asString, asTimeout, keysOf, wrongType,
-} from './arguments.js';
+import { asOptions, asPuts, asString, asTimeout, keysOf, wrongType } from './arguments.js';
 import { Code, KvnodeError } from './errors.js';
 import { Lease } from './lease.js';
 import { Link } from './link.js';
-import { KINDS, decode, encode, isReadOnly, prefixEnd } from './messages.js';
+import { KINDS, decode, encode, isReadOnly, prefixEnd, prefixRange } from './messages.js';
+import { Mirror } from './mirror.js';
 import { Watch } from './watch.js';
 
 export { Code, KvnodeError, StoreReplacedError } from './errors.js';
@@ -17,15 +16,11 @@ export { prefixEnd };
 const CLOSE_MS = 2000;
 const CURVE_KEYS = ['curveServerKey', 'curvePublicKey', 'curveSecretKey'];
 
-function prefixRange(prefix) {
-  const key = asBytes('prefix', prefix).length > 0 ? prefix : '\0'; // A request needs a key.
-  return { key, range_end: prefixEnd(prefix) };
-}
-
 export class Client {
   #link;
   #timeout;
   #leases = new Set();
+  #mirrors = new Set();
 
   constructor(endpoints, options = {}) {
     const { user = '', password = '', timeout = 15_000, curve, allowWorkerThread = false } =
@@ -106,6 +101,14 @@ export class Client {
     return Watch.open(this.#link, wanted, this.#timeout);
   }
 
+  async mirror(prefix, options = {}) {
+    asOptions(options);
+    const forget = () => this.#mirrors.delete(mirror);
+    const mirror = new Mirror(this, this.#link, prefix, this.#timeout, forget);
+    this.#mirrors.add(mirror);
+    return Mirror.open(mirror);
+  }
+
   async lease(ttl, options = {}) {
     asOptions(options);
     const lease = await Lease.open(this, ttl);
@@ -119,6 +122,7 @@ export class Client {
     // A failure is harmless, because the cluster evicts unused sessions.
     if (session) await this.request('SESSION_CLOSE', { session }, CLOSE_MS).catch(() => {});
     this.#link.close();
+    for (const mirror of this.#mirrors) mirror.close();
     const reason = new KvnodeError(Code.CANCELLED, 'the client was closed');
     for (const lease of this.#leases) Lease.stop(lease, reason);
   }

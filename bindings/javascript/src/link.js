@@ -8,8 +8,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Addresses } from './addresses.js';
 import { Connection } from './connection.js';
 import { AMBIGUOUS, Code, KvnodeError, RETRY } from './errors.js';
-import { Opcode, encodeUint32 } from './frames.js';
+import { Opcode, encodeRequest, encodeUint32 } from './frames.js';
 import { decode } from './messages.js';
+import { SendQueue } from './send_queue.js';
 
 const PAUSE_MS = 100; // Between connection attempts, to avoid flooding the cluster.
 // The time for a handshake doubles each time that all endpoints have been too slow.
@@ -28,7 +29,7 @@ export class Link {
   #lastFailure = 'no response';
 
   #requests = new Map(); // All unanswered requests by id, oldest first.
-  #unsent = new Set(); // The requests that have not been sent on this connection yet.
+  #unsent = new SendQueue(); // The requests that have not been sent on this connection yet.
   #limited = []; // The requests that a rate limit has just refused on this connection.
   #sending = null;
   #lastId = 0;
@@ -58,6 +59,12 @@ export class Link {
   /** Reports that the reader of a stream has consumed these bytes. */
   taken(stream, bytes) {
     stream.connection.send(Opcode.TAKEN, [stream.id, bytes].map(encodeUint32));
+  }
+
+  /** Sends a further request on a stream, if that is open. */
+  continueStream({ id, kind, connection }, body) {
+    if (!this.#requests.has(id) || !connection?.ready) return;
+    connection.send(Opcode.REQUESTS, [encodeRequest({ id, kind, sequence: 0n, body })]);
   }
 
   /** Stops waiting for a request, and cancels it if it is a stream. */
@@ -107,7 +114,7 @@ export class Link {
     this.#limited = []; // A new connection resends all requests.
     for await (const responses of connection.run(() => addresses.next(), this.#hello(), helloMs)) {
       if (limits !== connection.limits) this.#onHelloOk(connection.limits);
-      if (!limits) this.#unsent = new Set(this.#requests.values());
+      if (!limits) this.#unsent = new SendQueue(this.#requests.values());
       limits = connection.limits;
       for (const response of responses) this.#onResponse(response);
       this.#sendRequests();
@@ -227,7 +234,7 @@ export class Link {
   // They go first, because the unsent writes may be waiting for their sequences to close.
   #resendLimited() {
     const wanted = this.#limited.splice(0).filter(request => this.#requests.has(request.id));
-    this.#unsent = new Set([...wanted, ...this.#unsent]);
+    this.#unsent = new SendQueue([...wanted, ...this.#unsent]);
     this.#sendRequests();
   }
 

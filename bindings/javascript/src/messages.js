@@ -121,3 +121,8 @@ export function prefixEnd(prefix) {
   end[last] += 1;
   return end.subarray(0, last + 1);
 }
+
+export function prefixRange(prefix) {
+  const key = asBytes('prefix', prefix).length > 0 ? prefix : '\0'; // A request needs a key.
+  return { key, range_end: prefixEnd(prefix) };
+}

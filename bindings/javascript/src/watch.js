@@ -31,10 +31,38 @@ export class Watch {
   #wake = () => {};
 
   static async open(link, wanted, timeout) {
-    const watch = new Watch(link, wanted);
-    link.add(watch.#stream, timeout);
+    const watch = Watch.start(link, wanted, timeout);
     await watch.#read(); // The first response only says that the watch exists.
     return watch;
+  }
+
+  /** `readHeader` is the header of the read that the watch continues, if there is one. */
+  static start(link, wanted, timeout, readHeader) {
+    const watch = new Watch(link, wanted);
+    watch.#cluster = readHeader?.cluster_id ?? 0n;
+    watch.#seen = readHeader?.revision ?? 0n;
+    link.add(watch.#stream, timeout);
+    return watch;
+  }
+
+  /**
+   * Yields all responses, including `created` and progress. Each has its `connection`, and the
+   * revision `upTo` which all events have been yielded.
+   */
+  static async* responses(watch) {
+    try {
+      while (!watch.#cancelled) {
+        const response = await watch.#read();
+        if (response) yield response;
+      }
+    } finally {
+      watch.cancel();
+    }
+  }
+
+  /** Asks the member up to which revision it has sent the events. */
+  static requestProgress(watch) {
+    watch.#link.continueStream(watch.#stream, encode(WATCH.request, { progress_request: {} }));
   }
 
   constructor(link, wanted) {
@@ -60,25 +88,22 @@ export class Watch {
   }
 
   async* [Symbol.asyncIterator]() {
-    try {
-      while (!this.#cancelled) {
-        const events = await this.#read();
-        if (events.length > 0) yield events;
-      }
-    } finally {
-      this.cancel();
+    for await (const { events } of Watch.responses(this)) {
+      if (events.length > 0) yield events;
     }
   }
 
+  // Returns null once the watch is cancelled.
   async #read() {
     while (this.#unread.length === 0) {
-      if (this.#cancelled) return [];
+      if (this.#cancelled) return null;
       if (this.#failure) throw this.#failure;
       await new Promise(resolve => { this.#wake = resolve; });
     }
-    const { events, bytes, connection } = this.#unread.shift();
+    const response = this.#unread.shift();
+    const { bytes, connection } = response;
     if (connection === this.#stream.connection) this.#link.taken(this.#stream, bytes);
-    return events;
+    return response;
   }
 
   #resumeAt(revision) {
@@ -99,7 +124,8 @@ export class Watch {
     if (events.length > 0) this.#resumeAt(events.at(-1).kv.mod_revision + 1n);
     // A watch of past revisions gets `created` before its old events, so it must not skip ahead.
     else if (created ? !start : header.revision >= start) this.#resumeAt(header.revision + 1n);
-    this.#held.push({ events, bytes, connection: this.#stream.connection });
+    const upTo = this.#wanted.start_revision - 1n;
+    this.#held.push({ header, events, created, upTo, bytes, connection: this.#stream.connection });
     this.#release();
   }
 

@@ -203,3 +203,45 @@ test('timeout', async () => {
   await assert.rejects(client.put('k', 'v'), { code: Code.TIMEOUT });
   await client.close();
 });
+
+const shown = changes => changes.map(({ key, value }) => `${key}=${value}`);
+
+testClient('a slow reader gets the newest states', async client => {
+  await client.publish([['slow/b', '1'], ['slow/a', '']]);
+  const mirror = await client.mirror('slow/');
+  const changes = mirror.changes();
+  assert.deepEqual(shown((await changes.next()).value), ['slow/a=', 'slow/b=1']);
+  await client.publish([['slow/a', '2'], ['slow/b', '2'], ['slow/brief', '2']]);
+  const { header } = await client.publish([['slow/a', '3']], { deletes: ['slow/b', 'slow/brief'] });
+  await mirror.waitForRevision(header.revision);
+  assert.deepEqual(shown((await changes.next()).value), ['slow/a=3', 'slow/b=undefined']);
+  const last = changes.next();
+  await client.close();
+  assert.equal((await last).done, true);
+  assert.deepEqual([mirror.stale, shown(mirror.snapshot())], [true, ['slow/a=3']]);
+});
+
+testClient('a mirror is read by whole keys, and returns copies', async client => {
+  const mirror = await client.mirror('größe/');
+  await mirror.waitForRevision(await client.put('größe/ä', 'ö'));
+  mirror.get(new TextEncoder().encode('größe/ä')).fill(0);
+  assert.equal(`${mirror.get('größe/ä')}`, 'ö');
+  assert.equal(mirror.get('größe/b'), undefined);
+  assert.throws(() => mirror.get('ä'), { name: 'RangeError', message: /größe\// });
+  await assert.rejects(client.mirror(7), TypeError);
+  assert.equal(`${(await client.mirror('')).get('größe/ä')}`, 'ö');
+});
+
+testClient('a wait ends with its timeout or the mirror', async client => {
+  const mirror = await client.mirror('wait/');
+  const revision = await client.put('elsewhere', '');
+  await mirror.waitForRevision(revision);
+  assert.equal(mirror.stale, false);
+  const future = revision + 1_000_000n;
+  await assert.rejects(mirror.waitForRevision(future, { timeout: 50 }), { code: Code.TIMEOUT });
+  await assert.rejects(mirror.waitForRevision(-1), RangeError);
+  const waiting = mirror.waitForRevision(future);
+  mirror.close();
+  await assert.rejects(waiting, { code: Code.CANCELLED });
+  await mirror.waitForRevision(revision);
+});

@@ -3,12 +3,16 @@
 import { createInterface } from 'node:readline';
 import { Client, prefixEnd } from 'kvnode';
 
+const PARTS = [
+  'login', 'put_batch', 'range', 'txn', 'lease', 'watch', 'mirror', 'deadline', 'curve',
+];
+
 const bytes = text => Buffer.from(text, 'base64');
 const base64 = data => data.toString('base64');
 const reply = (id, fields) => console.log(JSON.stringify({ id, ...fields }));
 
 let client;
-const watches = new Map(), leases = new Map();
+const watches = new Map(), leases = new Map(), mirrors = new Map();
 
 // Only `request` takes a timeout. The other methods call it before they first wait.
 let timeout;
@@ -21,7 +25,7 @@ class TimedClient extends Client {
 const operations = {
   async connect({ endpoints, user, password }) {
     client = new TimedClient(endpoints, { user, password, timeout: 3_600_000 });
-    return { parts: ['login', 'put_batch', 'range', 'txn', 'lease', 'watch', 'deadline', 'curve'] };
+    return { parts: PARTS };
   },
   async put({ key, value, lease, prev_kv }) {
     const put = { key: bytes(key), value: bytes(value), lease, prev_kv };
@@ -66,6 +70,15 @@ const operations = {
   },
   async cancel({ watch }) {
     watches.get(watch).cancel();
+  },
+  async mirror({ id, prefix }) {
+    mirrors.set(id, await client.mirror(bytes(prefix)));
+  },
+  async view({ mirror: id, revision }) {
+    const mirror = mirrors.get(id);
+    await mirror.waitForRevision(revision);
+    const kvs = mirror.snapshot().map(kv => ({ key: base64(kv.key), value: base64(kv.value) }));
+    return { kvs, revision: Number(mirror.revision), stale: mirror.stale };
   },
   async curve({ endpoints, server_key, public_key, secret_key, key }) {
     const curve = {

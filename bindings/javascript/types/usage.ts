@@ -26,6 +26,12 @@ try {
   if (!(error instanceof KvnodeError) || error.code !== Code.COMPACTED) throw error;
 }
 
+const mirror = await client.mirror('a/');
+await mirror.waitForRevision(revision, { timeout: 1000 });
+if (!mirror.stale) mirror.snapshot().map(({ value }) => value.toString());
+
+// @ts-expect-error The key may be missing.
+mirror.get('a/b').toString();
 // @ts-expect-error A list is not a value.
 await client.put('k', ['a', 'b']);
 // @ts-expect-error There is no such option.
