@@ -15,7 +15,7 @@ from bench.comparisons.requests import IN_FLIGHT, LIST_PARTS, LIST_WRITES, list_
 from bench.groups import IMPORT_PART
 from bench.harness.rows import CLIENT_CPU_SUFFIX, CPU_SUFFIX, FULL_KEYS
 from bench.large_stores.stores import STORES
-from bench.native.rows import BINDING_LOADS, NATS_LOADS
+from bench.native.rows import BINDING_LOADS, CURVE_LOADS, NATS_LOADS
 
 Key = tuple[str, str]
 """The group and the name of a row."""
@@ -161,5 +161,7 @@ PAGE_TABLES = {
     "resources": Table(RESOURCES),
 }
 """The tables of docs/reference/benchmarks.md, by the name in their markers."""
-BINDINGS_TABLE = Table({("bindings", name): name for name in BINDING_LOADS}, cpu_columns=BOTH_CPUS)
+BINDINGS_TABLE = Table(
+    {("bindings", name): name for name in BINDING_LOADS | CURVE_LOADS}, cpu_columns=BOTH_CPUS
+)
 """The table of docs/reference/protocol.md, which shows only kvnode's side."""

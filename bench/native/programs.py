@@ -9,7 +9,7 @@ import json
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from functools import cache
 from pathlib import Path
@@ -39,6 +39,8 @@ class Job:
     warm_up_seconds: float = 0.3
     keys: int = 10_000
     value_bytes: int = 256
+    config: Mapping[str, object] | None = None
+    """For Go: further fields of `kvnode.Config`."""
 
 
 class Cost(NamedTuple):
@@ -100,9 +102,14 @@ def arguments(job: Job, urls: Sequence[str]) -> list[str]:
     return [json.dumps(asdict(job) | {"urls": urls})]
 
 
-def fill(urls: Sequence[str], tasks: int = 100, keys: int = Job.keys) -> None:
+def fill(
+    urls: Sequence[str],
+    tasks: int = 100,
+    keys: int = Job.keys,
+    config: Mapping[str, object] | None = None,
+) -> None:
     """Writes each key once. In NATS, it creates their bucket first."""
-    job = Job("fill", tasks=tasks, keys=keys)
+    job = Job("fill", tasks=tasks, keys=keys, config=config)
     subprocess.run([*go(ROOT), *arguments(job, urls)], check=True)
 
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from bench.harness.rows import CLIENT_CPU_SUFFIX, CPU_SUFFIX, ROOT, Options, Row
@@ -16,6 +17,7 @@ from bench.harness.servers import SIDES, alternate, running
 from bench.native import programs
 from bench.native.nats_cluster import MEMBERS, leader_first, running_nats
 from bench.native.programs import Cost, Job, Program
+from tests.support.servers.curve_keys import CurveKeys
 from tests.support.servers.process import Server
 
 NATS_LOADS = {
@@ -55,6 +57,10 @@ BINDING_LOADS = {
     )
     for operation in ("get", "put")
 }
+CURVE_LOADS = {
+    f"Go client with CURVE: {operation}s": BINDING_LOADS[f"Go client: {operation}s"]
+    for operation in ("get", "put")
+}
 
 
 class Store(NamedTuple):
@@ -63,19 +69,21 @@ class Store(NamedTuple):
     checkout: Path | None
     members: Sequence[Server]
     turn: Callable[[], AbstractContextManager[list[str]]]
+    config: Mapping[str, object] | None = None
+    """What a client needs to connect, as in `Job`."""
 
     def measure(self, program: Program, job: Job) -> Cost:
         command = program(self.checkout)
         with self.turn() as urls:
-            return programs.measure(command, job, urls, self.members)
+            return programs.measure(command, replace(job, config=self.config), urls, self.members)
 
     def fill(self) -> None:
         with self.turn() as urls:
-            programs.fill(urls)
+            programs.fill(urls, config=self.config)
 
 
 @contextmanager
-def kvnode(options: Options, name: str, members: int) -> Iterator[Store]:
+def kvnode(options: Options, name: str, members: int, flags: Sequence[str] = ()) -> Iterator[Store]:
     """Starts "baseline" or "kvnode". It is paused between its turns, with its background work."""
 
     @contextmanager
@@ -85,8 +93,16 @@ def kvnode(options: Options, name: str, members: int) -> Iterator[Store]:
         side.pause()
 
     checkout = options.own_build if name == "kvnode" else options.other_build
-    with running(options, name, members) as side:
+    with running(options, name, members, flags) as side:
         yield Store(checkout or ROOT, side.cluster.nodes, turn)
+
+
+@contextmanager
+def kvnode_with_curve(options: Options) -> Iterator[Store]:
+    with TemporaryDirectory(dir=options.folder.parent) as folder:
+        keys = CurveKeys(Path(folder))
+        with kvnode(options, "kvnode", members=1, flags=keys.flags) as store:
+            yield store._replace(config={"Curve": keys.for_go()})
 
 
 @contextmanager
@@ -110,11 +126,13 @@ def nats_rows(options: Options, program: Program) -> Iterator[Row]:
 
 
 def binding_rows(options: Options) -> Iterator[Row]:
-    """One member. Without another build, there is no baseline."""
+    """One member. Without another build, there is no baseline. The rows with CURVE have none."""
     with ExitStack() as stack:
         names = SIDES if options.other_build else ["kvnode"]
         stores = [stack.enter_context(kvnode(options, name, members=1)) for name in names]
         yield from _rows(options, stores, BINDING_LOADS)
+    with kvnode_with_curve(options) as store:
+        yield from _rows(options, [store], CURVE_LOADS)
 
 
 def _rows(

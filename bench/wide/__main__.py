@@ -37,7 +37,7 @@ from tests.support.servers import etcd
 def select(args: argparse.Namespace) -> list[Comparison]:
     data = Dataset(args.seed, args.keys)
     rows = [*server.comparisons(data, args.seconds), *commands.comparisons(data, args.secure)]
-    if not args.secure:  # the Go client has no encryption
+    if not args.secure:  # the clients' programs take no keys or certificates
         rows += clients.comparisons(data, args.seconds)
     return [row for row in rows if any(re.search(pattern, row.name) for pattern in args.rows)]
 

@@ -15,6 +15,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"kvnode"
 )
 
 const timeout = time.Minute
@@ -26,6 +28,7 @@ type job struct {
 	ValueBytes               int     `json:"value_bytes"`
 	WarmUpSeconds            float64 `json:"warm_up_seconds"`
 	Seconds                  float64
+	Config                   kvnode.Config
 }
 
 func must[T any](result T, err error) T {
@@ -61,7 +64,7 @@ func main() {
 		if url := j.URLs[n%len(j.URLs)]; strings.HasPrefix(url, "nats:") {
 			stores[n] = connectToNATS(ctx, url, j.Operation == "fill")
 		} else {
-			stores[n] = connectToKvnode(url, j.Operation == "serializable get")
+			stores[n] = connectToKvnode(url, j.Config, j.Operation == "serializable get")
 		}
 	}
 	run(ctx, j, stores)

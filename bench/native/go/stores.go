@@ -16,8 +16,9 @@ type store struct {
 	get func(ctx context.Context, key string) []byte
 }
 
-func connectToKvnode(url string, serializable bool) store {
-	client := must(kvnode.New(kvnode.Config{Endpoints: []string{url}}))
+func connectToKvnode(url string, config kvnode.Config, serializable bool) store {
+	config.Endpoints = []string{url}
+	client := must(kvnode.New(config))
 	return store{
 		put: func(ctx context.Context, key string, value []byte) {
 			must(client.Put(ctx, &pb.PutRequest{Key: []byte(key), Value: value}))

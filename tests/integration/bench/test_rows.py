@@ -332,7 +332,7 @@ def test_two_builds_are_compared(
         ("mass_delete", 3),
         ("nats", 33),
         ("nats_python", 33),
-        ("bindings", 27),
+        ("bindings", 33),
         ("sustained", 6),
     ],
 )
