@@ -11,7 +11,7 @@ from base64 import b64decode, b64encode
 
 import kvnode
 
-PARTS = ["login", "put_batch", "range", "txn", "lease", "watch", "deadline", "curve"]
+PARTS = ["login", "put_batch", "range", "txn", "lease", "watch", "mirror", "deadline", "curve"]
 
 
 def reply(id, **fields):
@@ -23,7 +23,7 @@ class Adapter:
     """Has a method for each op."""
 
     def __init__(self):
-        self.tasks, self.leases = {}, {}
+        self.tasks, self.leases, self.mirrors = {}, {}, {}
 
     async def connect(self, id, endpoints, user, password):
         self.client = kvnode.AsyncClient(endpoints, user=user, password=password, timeout=3600)
@@ -84,6 +84,16 @@ class Adapter:
     async def cancel(self, id, watch):
         self.tasks[watch].cancel()
         reply(id)
+
+    async def mirror(self, id, prefix):
+        self.mirrors[id] = await self.client.mirror(b64decode(prefix))
+        reply(id)
+
+    async def view(self, id, mirror, revision):
+        mirror = self.mirrors[mirror]
+        await mirror.wait_for_revision(revision)
+        kvs = [{"key": key, "value": value} for key, value in mirror.items()]
+        reply(id, kvs=kvs, revision=mirror.revision, stale=not mirror.connected)
 
     async def curve(self, id, endpoints, server_key, public_key, secret_key, key):
         with tempfile.NamedTemporaryFile("w") as key_file:

@@ -17,8 +17,10 @@ from kvnode.conformance.transcript import Transcript
 
 LINE_BYTES_MAX = 16 << 20
 EXIT_SECONDS = 1.0
-PARTS = "login", "put_batch", "range", "txn", "lease", "watch", "deadline", "curve"
+PARTS = "login", "put_batch", "range", "txn", "lease", "watch", "mirror", "deadline", "curve"
 """What a binding may leave out. Except for login and deadline, each is the name of an op."""
+DEFAULT_PARTS = tuple(part for part in PARTS if part != "mirror")
+"""Those of an adapter that lists none. A mirror is built on the protocol, and is not part of it."""
 Reply = dict[str, Any]
 
 
@@ -37,7 +39,7 @@ class Adapter:
         self.transcript = transcript
         self.replies: dict[int, deque[Reply]] = {}
         self.status: int | None = None
-        self.parts: Sequence[str] = PARTS
+        self.parts: Sequence[str] = DEFAULT_PARTS
 
     async def start(self, command: Sequence[str]) -> None:
         """Errors: OSError if the command can't be run."""
@@ -59,7 +61,7 @@ class Adapter:
 
     def declare(self, reply: Reply) -> None:
         """Takes the optional parts from the reply to `connect`. Errors: Violation."""
-        self.parts = parts = reply.get("parts", PARTS)
+        self.parts = parts = reply.get("parts", DEFAULT_PARTS)
         if not isinstance(parts, list | tuple) or any(part not in PARTS for part in parts):
             raise Violation(Rule.PARTS, f"some of {to_json(PARTS)}", to_json(parts))
 

@@ -117,6 +117,9 @@ class Rule(Enum):
     REVOKE = Quotation(
         "Leases", "When the program is done with the lease, send LEASE_REVOKE.", number=4
     )
+    RENEW_FIRST = Quotation(
+        "Leases", "Send a keep-alive before all other requests that wait in the client", number=5
+    )
     STREAM = Quotation("Streams", "A stream is a request with several responses.")
     JOIN = Quotation(
         "Streams",
@@ -155,6 +158,20 @@ class Rule(Enum):
         "The watch must fail if the cluster ID has changed, or if a linearizable RANGE confirms "
         "that the revision has gone back.",
         number=8,
+    )
+    MIRROR_LIST = Quotation("Mirrors", "Read all further pages at the first page's", number=1)
+    MIRROR_WHOLE = Quotation("Mirrors", "Apply the events of a revision together", number=2)
+    MIRROR_AGAIN = Quotation(
+        "Mirrors", "After a compaction or a replaced store, list the keys again", number=3
+    )
+    MIRROR_STALE = Quotation(
+        "Mirrors", "Report the mirror as stale while no member serves its watch.", number=4
+    )
+    MIRROR_WAIT = Quotation(
+        "Mirrors", "Let the program wait until the mirror has reached a revision", number=5
+    )
+    MIRROR_PROGRESS = Quotation(
+        "Mirrors", "send progress requests on the watch's stream until it is reached", number=5
     )
     NO_SESSION = Quotation("Sessions", "A write without a session (sequence 0) must not be resent.")
     NUMBERING = Quotation(

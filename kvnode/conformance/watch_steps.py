@@ -4,7 +4,7 @@ A case writes keys directly to the store, cuts the binding's connections at a pr
 that its watch still reports each event once.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from google.protobuf.message import DecodeError
@@ -12,8 +12,8 @@ from google.protobuf.message import DecodeError
 from kvnode.base.codes import Code, Kind
 from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance.faults import drop_and_cut, has_opcode, when
-from kvnode.conformance.frames import RequestItem, ResponseItem
-from kvnode.conformance.proxy import Message
+from kvnode.conformance.frames import RESPONSE_TYPES, RequestItem, ResponseItem
+from kvnode.conformance.proxy import Fault, Message
 from kvnode.conformance.rules import Violation
 from kvnode.conformance.trial import Trial
 from kvnode.proto.rpc_pb2 import WatchRequest, WatchResponse
@@ -43,11 +43,42 @@ def progress_revision(response: ResponseItem) -> int:
     return 0 if decoded.events or decoded.created or decoded.canceled else decoded.header.revision
 
 
-def drop_progress(message: Message) -> None:
-    """Drops progress responses, which would hide a wrong revision for resuming."""
-    if responses := message.frame.responses:
-        responses[:] = [response for response in responses if not progress_revision(response)]
-        message.withheld = not responses
+def drop_responses(condition: Callable[[ResponseItem], object]) -> Fault:
+    """Drops single responses, and lets the others of their message pass."""
+
+    def fault(message: Message) -> None:
+        if responses := message.frame.responses:
+            responses[:] = [response for response in responses if not condition(response)]
+            message.withheld = not responses
+
+    return fault
+
+
+drop_progress = drop_responses(progress_revision)
+"""Progress responses would hide a wrong revision for resuming."""
+
+
+def rewrite_headers(reads: bool, **fields: int) -> Fault:
+    """Sets fields in the header of each `created` response, and of each RANGE if `reads` is set."""
+
+    def fault(message: Message) -> None:
+        for response in message.frame.responses:
+            is_read = response.kind == Kind.RANGE and not response.code
+            if watch_response(response).created or (reads and is_read):
+                decoded = RESPONSE_TYPES[response.kind].FromString(response.body)
+                for name, value in fields.items():
+                    setattr(decoded.header, name, value)
+                response.body = decoded.SerializeToString()
+
+    return fault
+
+
+@contextmanager
+def disconnected(trial: Trial) -> Iterator[None]:
+    """Cuts the binding's connections, and accepts no new one meanwhile."""
+    with trial.injecting(when(has_opcode(Opcode.HELLO), drop_and_cut)):
+        trial.proxy.cut()
+        yield
 
 
 class TrialWatch:
@@ -92,8 +123,7 @@ class TrialWatch:
 
     @contextmanager
     def disconnected(self) -> Iterator[None]:
-        with self.trial.injecting(when(has_opcode(Opcode.HELLO), drop_and_cut)):
-            self.trial.proxy.cut()
+        with disconnected(self.trial):
             yield
         self.since = len(self.trial.proxy.sent)
 

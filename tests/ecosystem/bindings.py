@@ -1,16 +1,19 @@
 """Runs the checks of a binding, which may be that of another version."""
 
 import json
+from collections.abc import Collection
 from pathlib import Path
 
 from kvnode.cli.main import run
+from kvnode.conformance import cases
 from tests.ecosystem import programs
 from tests.support.servers.curve_keys import CurveKeys
 
 
-def assert_conforms(*adapter: object) -> None:
-    """Runs `kvnode conformance` on the adapter with this command line."""
-    assert run(["conformance", "--", *map(str, adapter)]) == 0
+def assert_conforms(*adapter: object, without: Collection[str] = ()) -> None:
+    """Runs `kvnode conformance` on the adapter with this command line, except for some cases."""
+    chosen = ",".join(name for name in cases.ALL if name not in without)
+    assert run(["conformance", "--case", chosen, "--", *map(str, adapter)]) == 0
 
 
 def run_javascript_tests(package: Path, endpoint: str, keys: CurveKeys) -> None:

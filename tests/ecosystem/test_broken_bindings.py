@@ -42,7 +42,7 @@ class ImpatientTranscript(Transcript):
         return await super().wait(find, rule, expected)
 
 
-REQUEUE = "this.#unsent = new Set(this.#requests.values());"
+REQUEUE = "this.#unsent = new SendQueue(this.#requests.values());"
 MIXED = "mixed/random-calls"
 BUGS = {
     "matches responses by order": Bug(
@@ -242,6 +242,31 @@ BUGS = {
         "transactions/lost-response", Rule.NO_SESSION, "isReadOnly(message) ?", "true ?"
     ),
     "renews too late": Bug("leases/renewal", Rule.RENEW, "PER_TTL = 3", "PER_TTL = 0.9"),
+    "queues its keep-alives behind writes": Bug(
+        "leases/puts-wait-for-credit", Rule.RENEW_FIRST, "kind === KINDS.LEASE_KEEP_ALIVE", "false"
+    ),
+    "lists each page at another revision": Bug(
+        "mirror/changed-while-listing", Rule.MIRROR_LIST, "request.revision = header.revision;", ""
+    ),
+    "keeps deleted keys after a new list": Bug(
+        "mirror/compacted", Rule.MIRROR_AGAIN, "!stored.has(key)", "false"
+    ),
+    "mirrors another cluster without a new list": Bug(
+        "mirror/other-cluster", Rule.MIRROR_AGAIN, "||= cluster_id", "= cluster_id"
+    ),
+    "mirrors an older state without a new list": Bug(
+        "mirror/older-state", Rule.MIRROR_AGAIN, "revision >= seen", "true"
+    ),
+    "does not wait for a revision": Bug(
+        "mirror/own-write", Rule.MIRROR_WAIT, "this.#revision >= wanted", "true"
+    ),
+    "asks for progress only once": Bug(
+        "mirror/other-keys",
+        Rule.MIRROR_PROGRESS,
+        "askAfter(Math.min(2 * ms, LAST_PROGRESS_MS));",
+        "",
+        "a view of revision",
+    ),
     "ignores TTL 0": Bug(
         "leases/revoked",
         Rule.LEASE_GONE,

@@ -25,6 +25,7 @@ GROUPS = (
     "watch",
     "compaction",
     "restore",
+    "mirror",
     "unknown",
     "curve",
     "mixed",

@@ -22,6 +22,10 @@ DELAYED_TTL = 4
 DELAY_SECONDS = 2.0
 GRACE_SECONDS = 1.5
 """A binding may report a loss this late. It is less than the delay."""
+QUEUED_PUTS = 50
+PUT_SECONDS = 0.1
+"""One at a time, the queued puts take more than twice the reported TTL."""
+QUEUED_VALUE_BYTES = 1000
 
 
 async def renewal(trial: Trial) -> None:
@@ -34,6 +38,16 @@ async def lost_renewal(trial: Trial) -> None:
     """The connection is cut before a renewal reaches the member."""
     await trial.connect(Rule.RENEW)
     await _outlives_its_ttl(trial, cut=True)
+
+
+async def puts_wait_for_credit(trial: Trial) -> None:
+    """A renewal is due while many puts wait for credit."""
+    await _outlives_a_queue(trial, credit_bytes=QUEUED_VALUE_BYTES * 3 // 2)
+
+
+async def puts_wait_for_window(trial: Trial) -> None:
+    """A renewal is due while many puts wait for the deduplication window."""
+    await _outlives_a_queue(trial, window=1)
 
 
 async def revoked(trial: Trial) -> None:
@@ -148,6 +162,24 @@ async def _is_lost_in_time(trial: Trial) -> bool:
         # After this read, a binding that was paused has had time to run its timers.
         await trial.expect(trial.adapter.send("get", key=trial.new_key()), value=None)
     return bool(losses)
+
+
+async def _outlives_a_queue(trial: Trial, **limits: int) -> None:
+    trial.inject(faults.announce(**limits))
+    await trial.connect(Rule.RENEW_FIRST)
+    for _ in range(TRIES):
+        lease = await TrialLease(trial).open()
+        with trial.injecting(when(is_response(Kind.PUT), faults.delay(PUT_SECONDS))):
+            puts = [trial.start_put(bytes(QUEUED_VALUE_BYTES)) for _ in range(QUEUED_PUTS)]
+            is_alive = await lease.outlives_its_ttl()
+        await trial.finish(*puts)
+        if is_alive:
+            return
+    raise Violation(
+        trial.rule,
+        "a LEASE_KEEP_ALIVE that overtakes the waiting puts",
+        f"{TRIES} leases were renewed too late, or reported as lost",
+    )
 
 
 async def _outlives_its_ttl(trial: Trial, cut: bool) -> None:

@@ -1,6 +1,6 @@
 """The Python, Go and JavaScript clients of the previous version, against nodes of this one.
 
-The Go client has no CURVE. test_last_release.py has the previous version's nodes and commands.
+That Go client has no CURVE. test_last_release.py has the previous version's nodes and commands.
 """
 
 from collections.abc import Iterator
@@ -16,6 +16,9 @@ from tests.support.servers.curve_keys import CurveKeys
 from tests.support.servers.node import Node
 
 pytestmark = pytest.mark.slow(seconds=280)  # the first test builds the previous version
+
+QUEUED_RENEWALS = "leases/puts-wait-for-credit", "leases/puts-wait-for-window"
+"""The previous Go and JavaScript clients send their keep-alives after the waiting writes."""
 
 USE_CURVE = """
 import sys
@@ -71,12 +74,13 @@ def test_python_conforms(old: Build) -> None:
 
 
 def test_javascript_conforms(javascript: Path) -> None:
-    assert_conforms("node", javascript / "tools" / "adapter.js")
+    assert_conforms("node", javascript / "tools" / "adapter.js", without=QUEUED_RENEWALS)
 
 
 def test_go_conforms(old: Build, tmp_path: Path) -> None:
     bindings = old.folder / "bindings"
-    assert_conforms(need(programs.go_binding, "./internal/adapter", tmp_path, bindings))
+    adapter = need(programs.go_binding, "./internal/adapter", tmp_path, bindings)
+    assert_conforms(adapter, without=QUEUED_RENEWALS)
 
 
 def test_python_with_curve(old: Build, curve_node: Node, keys: CurveKeys) -> None:
