@@ -22,6 +22,7 @@ from kvnode.loadgen.judging.pairs import merge_runs
 from kvnode.loadgen.judging.verdicts import Check, Ratio, Verdict, assess
 from kvnode.loadgen.output import markdown
 from kvnode.loadgen.output.files import write_file
+from kvnode.loadgen.output.summary import result_lines
 from kvnode.loadgen.prefix_sandbox import PARENT_PREFIX, PrefixSandbox
 from kvnode.loadgen.results import Case, Run, read_run
 from kvnode.loadgen.runner import default_rounds, recording, run_rounds
@@ -46,6 +47,12 @@ class LoadTest:
         return self.assessment.checks
 
     @property
+    def summary(self) -> list[str]:
+        """The result as lines of text. A comparison starts with the operations that are better,
+        worse or unclear."""
+        return result_lines(self.assessment)
+
+    @property
     def ratios(self) -> list[Ratio]:
         """The throughput and the latencies of each operation, as ratios to the baseline."""
         assessment = self.assessment
@@ -63,8 +70,10 @@ class LoadTest:
 
     def json(self) -> bytes:
         """Returns all measurements and the verdict, as `--save` writes them."""
+        run = self.assessment.run
         derived = {
-            "target_order": list(self.assessment.run.targets),
+            "target_order": list(run.targets),
+            "unknown_capacities": list(filter(run.is_capacity_unknown, run.capacities)),
             "verdict": self.verdict,
             "checks": self.checks,
             "ratios": self.ratios,
@@ -72,7 +81,8 @@ class LoadTest:
             "confidence": self.assessment.confidence,
             "not_compared": [str(unpaired) for unpaired in self.assessment.unpaired],
         }
-        return msgspec.json.encode(msgspec.structs.asdict(self.assessment.run) | derived)
+        fields = {"summary": self.summary} | msgspec.structs.asdict(run) | derived
+        return msgspec.json.encode(fields)
 
     def markdown(self) -> str:
         """Returns a summary for a pull request's comment, as `-w markdown` prints it."""

@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from math import inf
 
 import numpy as np
 from msgspec.structs import replace
@@ -85,6 +86,7 @@ class LoadDriver:
     log_in: renews the target's token.
     history: the writes to the key sets, against which responses are verified, or None.
     skipped: the number of initial requests to skip, to resume a preload.
+    elapsed_ns: the time that earlier rounds have measured, from which all schedules go on.
     """
 
     def __init__(
@@ -97,6 +99,7 @@ class LoadDriver:
         log_in: Callable[[], None],
         history: History | None,
         skipped: int = 0,
+        elapsed_ns: int = 0,
     ) -> None:
         self._workload = workload
         self._sets = keys.values()
@@ -125,14 +128,18 @@ class LoadDriver:
                 watchers=group,
                 revision=revision,
                 tally=self._tally,
-                phase=(number + 0.5) / len(watchers),
+                phase=(
+                    (number + 0.5) / len(watchers)
+                    - elapsed_ns / 1e9 / (group.progress_every or inf)
+                )
+                % 1,
             )
             for number, group in enumerate(watchers)
         ]
         self._links = connections(target, workload.all_conns)
         self._loop = SendLoop(
             templates,
-            sources(workload, skipped),
+            sources(workload, skipped, elapsed_ns),
             links=self._links[: workload.conns],
             streams=self._streams,
             watch_links=self._links[workload.conns :],

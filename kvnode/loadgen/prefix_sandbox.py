@@ -110,6 +110,8 @@ class PrefixSandbox:
         self._wants_metrics = server_metrics
         self._has_sent = False
         self._shapes: dict[str, KeyShape] = {}
+        self._repeated: Workload | None = None  # the last one, without its seed
+        self._elapsed_ns = 0  # how long its rounds have measured
         self._keys: dict[str, KeySet] = {}
         self._history: History | None = None
 
@@ -319,8 +321,14 @@ class PrefixSandbox:
                 return measurement
 
     def run(self, workload: Workload) -> Measurement:
-        """Prepares and runs one measurement. Errors: those of `prepare`."""
+        """Prepares and runs one measurement. Errors: those of `prepare`.
+
+        If only the seed differs from the last one's workload, this is its next round.
+        """
         self.prepare(workload)
+        if (unseeded := replace(workload, seed=0)) != self._repeated:
+            self._repeated = unseeded
+            self._elapsed_ns = 0
         allowed = {
             name: operation
             for name, operation in workload.operations.items()
@@ -328,8 +336,10 @@ class PrefixSandbox:
         }
         sent = replace(workload, operations=allowed)
         self.observer.on_start(self.target.name, sent, preloading=False)
-        load = self._new_driver(sent)
+        load = self._new_driver(sent, elapsed_ns=self._elapsed_ns)
         measurement = load.run(self.observer, servers=self._servers)
+        seconds = min(measurement.operations[ALL].seconds, workload.duration or inf)
+        self._elapsed_ns += round(seconds * 1e9)
         measurement.notes += self._endpoint_notes
         if allowed != workload.operations:
             measurement.notes.append("Compactions were left out. --compact allows them.")
@@ -377,7 +387,7 @@ class PrefixSandbox:
             return error.code
         return None
 
-    def _new_driver(self, workload: Workload, skipped: int = 0) -> LoadDriver:
+    def _new_driver(self, workload: Workload, skipped: int = 0, elapsed_ns: int = 0) -> LoadDriver:
         log_in = partial(self.target.log_in, self._client)
         log_in()
         self._has_sent = True
@@ -390,6 +400,7 @@ class PrefixSandbox:
             log_in,
             self._history,
             skipped,
+            elapsed_ns,
         )
 
     def revision(self) -> int:

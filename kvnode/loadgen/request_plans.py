@@ -25,7 +25,7 @@ NEVER_NS = 1e18
 Draw = Callable[[int], np.ndarray]
 
 
-def sources(workload: Workload, skipped: int = 0) -> list[RequestSource]:
+def sources(workload: Workload, skipped: int = 0, elapsed_ns: int = 0) -> list[RequestSource]:
     """Returns a request source for the mix, and one for each operation with a rate of its own.
 
     The mix comes first, so that its first client uses the first endpoint.
@@ -39,19 +39,27 @@ def sources(workload: Workload, skipped: int = 0) -> list[RequestSource]:
     if mix := {number: operation for number, operation in numbered if not operation.own_rate}:
         groups.insert(0, (mix, workload.rate, workload.clients))
     return [
-        RequestSource(plans(workload, group, rate, skipped), rate, clients)
+        RequestSource(plans(workload, group, rate, skipped, elapsed_ns), rate, clients)
         for group, rate, clients in groups
     ]
 
 
 def plans(
-    workload: Workload, operations: Mapping[int, WorkloadOperation], rate: float, skipped: int = 0
+    workload: Workload,
+    operations: Mapping[int, WorkloadOperation],
+    rate: float,
+    skipped: int = 0,
+    elapsed_ns: int = 0,
 ) -> Iterator[np.ndarray]:
     """Yields int64 arrays of shape (4, n) for ever, without the first `skipped` requests.
 
     The rows are the due time in nanoseconds, the operation's number, the key's number, and a random
     number for sizes and limits. `rate` is per second, or 0 if there is no schedule.
+
+    elapsed_ns: the time that earlier rounds have measured. The schedule goes on from there. So in
+        rounds of 1 s, an operation with `every: 2s` is measured in every other round.
     """
+    sent_before = ceil(round(elapsed_ns / 1e9 * rate - 0.5, 9))
     rng = np.random.default_rng([workload.seed, *operations])
     weights = np.array([operation.weight for operation in operations.values()])
     draws = {
@@ -62,7 +70,8 @@ def plans(
         plan = np.zeros((4, PLAN_REQUESTS), np.int64)
         due, operation, key, random = plan
         if rate:
-            due[:] = np.minimum((np.arange(PLAN_REQUESTS) + first + 0.5) * 1e9 / rate, NEVER_NS)
+            numbers = np.arange(PLAN_REQUESTS) + first + sent_before
+            due[:] = np.clip(np.rint((numbers + 0.5) * 1e9 / rate) - elapsed_ns, 0, NEVER_NS)
         operation[:] = rng.choice(list(operations), PLAN_REQUESTS, p=weights / weights.sum())
         for number, draw in draws.items():
             chosen = np.flatnonzero(operation == number)

@@ -210,6 +210,10 @@ class Case(Struct):
         """Returns the settings with which a target was measured."""
         return self.other_workloads.get(target, self.workload)
 
+    def is_generator_limited(self, target: str) -> bool:
+        """Returns whether the generator was the limit in any round on a target."""
+        return any(measured.generator_limited for measured in self.measurements.get(target, ()))
+
 
 class Capacity(Struct):
     """The highest load of a sweep that met the objectives, and what prevented a higher one."""
@@ -267,6 +271,15 @@ class Run(Struct, kw_only=True):
         named = {target for case in self.cases for target in case.measurements}
         if unknown := named.union(self.capacities) - self.targets.keys():
             raise ValueError(f"`targets` lacks {min(unknown)}")
+
+    def is_capacity_unknown(self, target: str) -> bool:
+        """Returns whether the generator has limited one of the two steps that decide a target's
+        sweep: the highest that passed, and the lowest that failed."""
+        capacity = self.capacities[target]
+        return GENERATOR_LIMIT in capacity.limit or any(
+            0 < case.load == capacity.load and case.is_generator_limited(target)
+            for case in self.cases
+        )
 
     def varies_clients(self, workload: str) -> bool:
         """Returns whether the workload with this name has several concurrency levels."""

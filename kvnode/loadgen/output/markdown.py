@@ -21,14 +21,14 @@ _MARKS = {
 
 
 def render(assessment: Assessment) -> str:
-    """Returns the verdict, its checks and the headlines. The tables and notes are folded."""
+    """Returns the verdict, the headlines and the checks. The tables and notes are folded."""
     run, verdict = assessment.run, assessment.verdict
-    statements = summary.headlines(assessment) + summary.conclusions(run)
+    lines = map(_code, summary.result_lines(assessment))
     blocks = [
         f"### {_MARKS[verdict]} kvnode bench: {verdict}" if verdict else "### kvnode bench",
+        _shortened("\n\n".join(lines), COMMENT_CHARACTERS // 2),  # the checks need room too
         "\n".join(f"- **{check.verdict}** {_code(str(check))}" for check in assessment.checks),
         "\n".join(f"- ⚠️ {_code(text)}" for text in summary.uncovered_regressions(assessment)),
-        *(_code(line) for statement in statements for line in statement.text.splitlines()),
         *(_code(str(unpaired)) for unpaired in assessment.unpaired),
         "<details><summary>Figures and notes</summary>",
         "\n".join(f"- {_code(f'{name}: {about}')}" for name, about in run.targets.items()),
@@ -37,10 +37,13 @@ def render(assessment: Assessment) -> str:
         "\n".join(f"- {_code(text)}" for text in summary.notes(run) + run.leftovers),
         "</details>",
     ]
-    text = "\n\n".join(filter(None, blocks))
-    if len(text) <= COMMENT_CHARACTERS:
+    return _shortened("\n\n".join(filter(None, blocks)), COMMENT_CHARACTERS)
+
+
+def _shortened(text: str, characters_max: int) -> str:
+    if len(text) <= characters_max:
         return text
-    whole_lines, _, _ = text[:COMMENT_CHARACTERS].rpartition("\n")
+    whole_lines, _, _ = text[:characters_max].rpartition("\n")
     return f"{whole_lines}\n\n**The rest is not shown.** `--report` has all of it."
 
 

@@ -246,7 +246,12 @@ def _by_load(run: Run, cases: Sequence[Case], colours: Mapping[str, str]) -> lis
             _mark_limited(
                 chart, dict(itertools.compress(zip(rounds, values, strict=True), is_limited))
             )
-            if is_sweep and capacity and capacity.load in rounds:
+            if (
+                is_sweep
+                and capacity
+                and capacity.load in rounds
+                and not run.is_capacity_unknown(target)
+            ):
                 chart.add_vline(capacity.load, line={"color": colour, "dash": "dot"})
     if is_sweep:
         return [_scale_y_axis(tails), rates]

@@ -19,8 +19,15 @@ from kvnode.loadgen.judging.verdicts import (
     judge_step,
     samples_needed,
 )
+from kvnode.loadgen.output.comparison import (
+    describe_comparison,
+    name_measure,
+    name_operation,
+    operation_names,
+)
 from kvnode.loadgen.results import (
     ALL,
+    GENERATOR_LIMIT,
     Case,
     Figures,
     Measurement,
@@ -37,8 +44,6 @@ PERCENTILES_SHOWN = (50, 99, 99.9, 100)
 PRODUCT_COLOURS = {"etcd": "#1f77b4", "kvnode": "#ff7f0e"}
 GAPS_SHOWN = 3
 UNSENT_PART_MAX = 0.01
-SAME_RATE_PART = 0.05
-"""Under a set rate, throughputs that differ by less than this are both that rate."""
 CHECKS = {
     "writes": ("writes", "order and effect"),
     "reads": ("reads", "contents, and freshness unless serializable"),
@@ -82,20 +87,15 @@ def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
     """Yields the benchmark case, the name and the label of each operation that gets a row."""
     judged = {objective.operation for objective in _objectives(run)} - {ALL}
     for case in run.cases:
-        first_rounds = [measurements[0] for measurements in case.measurements.values()]
-        names = list(
-            dict.fromkeys(name for measurement in first_rounds for name in measurement.operations)
-        )
         if case.load:
             yield case, ALL, run.title(case)
-            for name in names:
+            for name in operation_names(case):
                 if name in judged:
                     yield case, name, f"{run.title(case)}: {name}"
             continue
-        if len(set(names) - {ALL, WATCH, PROGRESS}) == 1:
-            names.remove(ALL)
+        names = operation_names(case)
         for name in names:
-            label = "events" if name == WATCH else name
+            label = name_operation(name)
             if len(run.cases) > 1:
                 label = f"{run.title(case)}: {label}" if len(names) > 1 else run.title(case)
             yield case, name, label
@@ -153,17 +153,13 @@ def _ratios_table(assessment: Assessment) -> TextTable:
         for pair in assessment.pairs
         if pair.case is case
     ]
-    head = ["", "targets", *map(_name_measure, measures)]
+    head = ["", "targets", *map(name_measure, measures)]
     title = f"Ratios, with {100 * assessment.confidence:.4g}% confidence intervals"
     return TextTable(title, head, rows, labels=2)
 
 
 def _ratio_cell(ratio: Ratio) -> str:
     return "too few samples" if ratio.value is None else describe_ratio(ratio.value, ratio.interval)
-
-
-def _name_measure(measure: str) -> str:
-    return "throughput" if measure == "rate" else measure
 
 
 def _clients_cell(run: Run, case: Case, target: str, name: str) -> str:
@@ -355,22 +351,47 @@ def uncovered_regressions(assessment: Assessment) -> list[str]:
     return [f"Worse, but no objective covers it: {ratio}" for ratio in ratios]
 
 
+def result_lines(assessment: Assessment) -> list[str]:
+    """Returns the headlines and the conclusions as plain text."""
+    statements = headlines(assessment) + conclusions(assessment.run)
+    return [line for statement in statements for line in statement.text.splitlines()]
+
+
 def headlines(assessment: Assessment) -> list[Statement]:
-    """Returns the main figures of each workload. Those of a sweep are in `conclusions`."""
+    """Returns each workload's comparisons and main figures. `conclusions` has a sweep's result."""
     run = assessment.run
     statements = []
     for cases in run.series():
-        if cases[0].load:
-            continue
-        targets = [name for name in run.targets if any(name in case.measurements for case in cases)]
         pairs = [pair for case in cases for pair in assessment.pairs if pair.case is case]
-        lines = [_describe_ratios(assessment, pair) for pair in pairs]
-        lines.append(" ".join(_describe_peak(run, cases, target) for target in targets))
-        text = f"{cases[0].workload.name}: " + "\n".join(filter(None, lines))
-        measurements = _measurements_of(cases)
+        if cases[0].load:
+            pairs = _main_steps(run, pairs)
+            measurements = _measurements_of(pair.case for pair in pairs)
+            peaks = []
+        else:
+            measurements = _measurements_of(cases)
+            peaks = [_describe_peaks(run, cases)]
+        lines = [line for pair in pairs for line in describe_comparison(assessment, pair)] + peaks
         has_errors = any(measurement.operations[ALL].failed for measurement in measurements)
-        statements.append(_with_limits(text, measurements, is_warning=has_errors))
+        if lines:
+            statements.append(_with_limits("\n".join(lines), measurements, is_warning=has_errors))
     return statements
+
+
+def _main_steps(run: Run, pairs: Sequence[Pair]) -> list[Pair]:
+    """Returns each target's highest step that its baseline has passed too, or else its lowest."""
+    steps: dict[str, Pair] = {}
+    for pair in pairs:  # by rising load
+        capacities = [run.capacities.get(name) for name in (pair.target, pair.baseline)]
+        is_carried = all(capacity and pair.case.load <= capacity.load for capacity in capacities)
+        if is_carried or pair.target not in steps:
+            steps[pair.target] = pair
+    return list(steps.values())
+
+
+def _describe_peaks(run: Run, cases: Sequence[Case]) -> str:
+    targets = [name for name in run.targets if any(name in case.measurements for case in cases)]
+    peaks = " ".join(_describe_peak(run, cases, target) for target in targets)
+    return f"{cases[0].workload.name}: {peaks}"
 
 
 def _describe_peak(run: Run, cases: Sequence[Case], target: str) -> str:
@@ -396,39 +417,13 @@ def describe_p99(total: Figures) -> str:
     return f", at a p99 of {figure(total.latency(99) * 1000)} ms" if has_enough else ""
 
 
-def _describe_ratios(assessment: Assessment, pair: Pair) -> str:
-    """Compares two targets. If both kept up with a set rate, only their latency can differ."""
-    rate, *latencies = (assessment.ratio(pair, ALL, name) for name in ("rate", "p50", "p99"))
-    workload = pair.case.workload_of(pair.target)
-    is_paced = workload.rate or all(kind.own_rate for kind in workload.operations.values())
-    kept_up = is_paced and abs((rate.value or 0) - 1) < SAME_RATE_PART
-    shown = [
-        ratio for ratio in (latencies if kept_up else [rate, *latencies]) if ratio.value is not None
-    ]
-    if not shown:
-        return ""
-    parts = [f"{_ratio_cell(ratio)} the {_name_measure(ratio.measure)}" for ratio in shown]
-    level = assessment.run.level(pair.case)
-    listed = " and ".join(filter(None, [", ".join(parts[:-1]), parts[-1]]))
-    text = f"{pair.target} had {listed} of {pair.baseline}"
-    text += f" with {describe_clients(level)}" if level else ""
-    text += ", at the same rate." if kept_up else "."
-    if not any(ratio.interval for ratio in shown):
-        return f"{text} A single round does not show the noise, so this may be chance."
-    unsure = [
-        f"the {_name_measure(ratio.measure)}"
-        for ratio in shown
-        if ratio.interval and ratio.interval[0] <= 1 <= ratio.interval[1]
-    ]
-    return (
-        f"{text} Noise could explain the difference in {' and '.join(unsure)}." if unsure else text
-    )
-
-
 def conclusions(run: Run) -> list[Statement]:
     """Returns what a sweep and verification have shown."""
     statements = []
     for target, capacity in run.capacities.items():
+        if run.is_capacity_unknown(target):
+            statements.append(Statement(_describe_unknown_capacity(run, target), is_warning=True))
+            continue
         for case in run.cases:
             if 0 < case.load == capacity.load and target in case.measurements:
                 # A saved sweep may have searched with other objectives, or with too few samples.
@@ -446,6 +441,22 @@ def conclusions(run: Run) -> list[Statement]:
     if run.verified and not has_fault:  # a fault has a check
         statements.append(Statement(_describe_checks(measurements), bool(_many_unsent(run))))
     return statements
+
+
+def _describe_unknown_capacity(run: Run, target: str) -> str:
+    capacity = run.capacities[target]
+    text = f"The capacity of {target} is unknown, because {GENERATOR_LIMIT}."
+    passed = [
+        case.load
+        for case in run.cases
+        if target in case.measurements
+        and case.load <= capacity.load
+        and not case.is_generator_limited(target)
+        and judge_step(_objectives(run), case, target)[0] == Verdict.PASSED
+    ]
+    if passed:
+        text += f" It met the objectives at {max(passed):,} {capacity.unit}, and may carry more."
+    return text
 
 
 def _with_limits(text: str, measurements: Sequence[Measurement], is_warning: bool) -> Statement:

@@ -123,11 +123,14 @@ def _chart(values: Sequence[float], width: int, unit: str, colour: str) -> Text:
 
 
 def print_run(assessment: Assessment) -> None:
-    """Prints the tables, the notes, the conclusions, the checks that passed, and the verdict."""
+    """Prints the comparisons, the tables, the notes, the conclusions, and the verdict."""
     run = assessment.run
     console = Console(markup=False, highlight=False)
     if not console.is_terminal and "COLUMNS" not in os.environ:
         console.width = PIPE_WIDTH
+    if assessment.pairs:
+        for text, is_warning in summary.headlines(assessment):
+            console.print(Text(text, "yellow" if is_warning else ""), end="\n\n")
     for name, about in run.targets.items():
         _scheme, _, address = about.partition("://")
         console.print(about if address.startswith(name) else f"{name}: {about}")

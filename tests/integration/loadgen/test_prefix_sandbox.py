@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from hdrh.histogram import HdrHistogram
 
@@ -17,7 +18,8 @@ from kvnode import Client
 from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.prefix_sandbox import PARENT_PREFIX, PrefixSandbox
 from kvnode.loadgen.recorder import Recorder
-from kvnode.loadgen.results import ALL
+from kvnode.loadgen.results import ALL, Case, by_round
+from kvnode.loadgen.runner import run_rounds
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import BUILT_IN, WATCH, Workload, build_workload, read_workload
 from tests.integration.loadgen.loads import ETCD, errors, load, needs_etcd, url
@@ -54,6 +56,16 @@ def test_each_built_in_workload_is_correct_and_leaves_nothing(tmp_path: Path, wa
         assert [kv.value for kv in client.range("", prefix=True).kvs] == [b"stays"]
         assert client.get(f"{PARENT_PREFIX}other", revision=first)
         assert not client.leases().leases
+
+
+def test_a_rare_operation_keeps_its_rate_across_rounds(node: Node) -> None:
+    workload = read_workload("put", duration=0.1, warm_up=0, rate=100)
+    workload.operations["rare"] = msgspec.structs.replace(workload.operations["put"], every=0.25)
+    case = Case(workload)
+    with PrefixSandbox(Target("a", [url(node)], 60)) as sandbox:
+        run_rounds([sandbox], case, rounds=5)
+    rare = by_round(case.measurements["a"], "rare")
+    assert [figures.count + figures.failed for figures in rare] == [0, 1, 0, 1, 0]
 
 
 @pytest.mark.parametrize("way", ["grpc", "native"])

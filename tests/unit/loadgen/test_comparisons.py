@@ -13,7 +13,8 @@ from kvnode.base.errors import ConfigError
 from kvnode.cli.main import run as run_command
 from kvnode.loadgen.api import LoadTest, compare
 from kvnode.loadgen.output.summary import headlines, tables
-from kvnode.loadgen.results import Capacity, Case, Run
+from kvnode.loadgen.output.terminal import print_run
+from kvnode.loadgen.results import ALL, Capacity, Case, Measurement, Run, combine
 from kvnode.loadgen.workload import read_workload
 from tests.unit.loadgen.runs import PUT, load_test, measurement, rounds
 
@@ -134,17 +135,73 @@ def test_compactions_that_were_left_out_are_a_difference() -> None:
 @pytest.mark.parametrize(
     ("rate", "new", "said", "not_said"),
     [
-        (500, SLOW, r"2\.45 × \[.*\] the p99 of a, at the same rate\.", "throughput|Noise"),
-        (500, rounds(245, 245, 245, count=250), r"0\.5 × .* the throughput", "same rate|Noise"),
-        (0, SLOW, "Noise could explain the difference in the throughput\\.", "same rate"),
-        (0, rounds(30, 3000), r"\[any ratio\] the p99", "e-0"),
-        (0, SLOW[:1], "A single round does not show the noise", r"\["),
-        (0, rounds(245, 245, 245, count=9), "the p50", "the p99"),
+        (500, SLOW, r"same rate\.\nWorse: put has .* 2\.45 × .* p99", "throughput|Unclear|Better"),
+        (
+            500,
+            rounds(245, 245, 245, count=250),
+            r"Worse: put has 0\.5 × .* throughput",
+            "same rate",
+        ),
+        (0, SLOW, r"Unclear: put has 1 × \S+ the throughput\.", "same rate"),
+        (0, rounds(50, 51, 49, count=900), r"Better: put has 1\.8 × .* 0\.5 ×", "Worse|Unclear"),
+        (0, rounds(30, 3000), r"Unclear: .*\[any ratio\] the p99", "e-0|Worse|Better"),
+        (0, SLOW[:1], "A single round does not show the noise", r"\[|Worse"),
+        (0, rounds(245, 245, 245, count=9), r"too few samples of put \(p99\)", "the p99"),
     ],
 )
 def test_the_headline_is_true(rate: int, new: list, said: str, not_said: str) -> None:
     [(text, _)] = headlines(load_test("", replace(PUT, rate=rate), a=FAST, b=new).assessment)
     assert re.search(said, text) and not re.search(not_said, text)
+
+
+def mix_of(**micros: int) -> list[Measurement]:
+    """Returns three rounds, with one latency for each operation."""
+    measurements = []
+    for noise in -1, 0, 1:
+        parts = {
+            name: measurement([own + noise] * 500).operations[ALL] for name, own in micros.items()
+        }
+        total = combine(list(parts.values()), seconds=1)
+        measurements.append(replace(measurement([1]), operations=parts | {ALL: total}))
+    return measurements
+
+
+@pytest.mark.parametrize(
+    "output", ["terminal", "markdown", "json", pytest.param("html", marks=pytest.mark.slow)]
+)
+def test_each_output_leads_with_the_operations(
+    output: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The total shows no difference, although two of its operations do."""
+    names = "write", "list", "read"
+    mix = replace(
+        PUT, name="mix", rate=1500, operations=dict.fromkeys(names, PUT.operations["put"])
+    )
+    old, new = mix_of(write=100, list=200, read=150), mix_of(write=200, list=100, read=150)
+    result = load_test("p50<1s", mix, old=old, new=new)
+    print_run(result.assessment)
+    outputs = {
+        "terminal": lambda: capsys.readouterr().out,
+        "markdown": result.markdown,
+        "json": lambda: result.json().decode(),
+        "html": lambda: result.html().rpartition("<body>")[2],
+    }
+    lead = re.split("p50(?:<|&lt;)1s|Throughput per second", outputs[output]())[0]
+    assert "mix: new compared with old, at the same rate." in lead
+    assert re.findall(r"(\w+): (\w+) has ([\d.]+) ×", lead) == [
+        ("Better", "list", "0.5"),
+        ("Worse", "write", "2"),
+        ("Unclear", "read", "1"),
+        ("Unclear", "all", "1"),
+    ]
+    assert all(line in lead for line in result.summary)
+
+
+def test_sweeps_are_compared_at_the_highest_load_that_both_carry() -> None:
+    old, new = sweep_of({10: 100, 20: 100, 40: 100}), sweep_of({10: 100, 20: 200, 40: 400})
+    new.assessment.run.capacities["a"].load = 20
+    heading, worse, *_ = compare(old, new).summary
+    assert heading.startswith("put at 20/s") and worse.startswith("Worse: put has 2 ×")
 
 
 @pytest.mark.slow(seconds=5)
@@ -201,7 +258,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     [
         ("single", "passed", "| 501 | 2.49 | 13.2 |"),
         ("two_targets", None, "kvnode / etcd"),
-        ("sweep", "passed", "carries 1,000 requests/s"),
+        ("sweep", "passed", "put at 1,000/s on 127.0.0.1:27200, p90<1s: 7.52 ms"),
         ("merged", None, "two_targets/kvnode / single"),
     ],
 )

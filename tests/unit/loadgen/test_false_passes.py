@@ -153,6 +153,34 @@ def test_a_sweep_that_misses_at_every_load_fails(first: int, most: int, verdict:
     assert result.verdict == verdict
 
 
+@pytest.mark.parametrize(
+    ("limited", "said"),
+    [
+        (range(0), "a carries 40 requests/s"),
+        (range(11), "a carries 40 requests/s"),
+        (range(80, 99), "a carries 40 requests/s"),
+        (
+            range(41, 99),
+            "is unknown, because the generator was the limit. It met the objectives at 40",
+        ),
+        (
+            range(40, 41),
+            "is unknown, because the generator was the limit. It met the objectives at 20",
+        ),
+        (range(99), "is unknown, because the generator was the limit.$"),
+    ],
+)
+def test_a_step_that_the_generator_limited_gives_no_capacity(limited: range, said: str) -> None:
+    def step(rate: int) -> Measurement:
+        measured = measurement([100 if rate <= 40 else 5000] * rate)
+        return replace(measured, generator_limited=rate in limited)
+
+    result = swept("max<1ms", 10, 80, step)
+    [line] = result.summary
+    assert re.search(said, line) and result.verdict == "passed"
+    assert json.loads(result.json())["unknown_capacities"] == ["a"] * ("unknown" in said)
+
+
 def test_a_saved_sweep_carries_only_a_load_that_passes() -> None:
     case = Case(replace(PUT, rate=104), {"a": rounds(100, count=104)}, load=104)
     run = Run(targets={"a": ""}, cases=[case], capacities={"a": Capacity(104, "requests/s", "")})

@@ -313,7 +313,11 @@ def test_a_report_leads_with_its_result_and_its_main_chart() -> None:
     two_workloads = levels_of({1: 5, 2: 6})
     two_workloads.cases[0].workload.name = "other"
     for run, result, chart in (
-        (sweep_of("At 40, the generator was the limit."), 'note">a carries 20', "by load"),
+        (
+            sweep_of("At 40, the generator was the limit."),
+            'note">The capacity of a is unknown',
+            "by load",
+        ),
         (sweep_of(), 'conclusion">a carries 20', "by load"),
         (levels_of({1: 5, 8: 9, 64: 7}), "9 requests/s with 8 clients", "by concurrency"),
         (two_workloads, "other: the store served 5 requests/s", "by workload"),

@@ -115,6 +115,23 @@ def test_the_ten_hottest_keys_get_the_share_that_ycsb_gives_them(count: int) -> 
     )
 
 
+@pytest.mark.parametrize("every", [2, 0.3, 7, 0.001])
+@pytest.mark.parametrize(("warm_up", "duration"), [(1, 1), (0, 1), (0.02, 0.1), (0.5, 3)])
+def test_a_schedule_goes_on_across_rounds(every: float, warm_up: float, duration: float) -> None:
+    workload = read_workload("put")
+    start_ns, duration_ns = round(warm_up * 1e9), round(duration * 1e9)
+    operations = dict(enumerate(workload.operations.values()))
+
+    def measured(elapsed_ns: int, length_ns: int) -> list[int]:
+        endless = plans(workload, operations, 1 / every, elapsed_ns=elapsed_ns)
+        near = itertools.takewhile(lambda plan: plan[0, 0] < start_ns + length_ns, endless)
+        due = np.hstack([[], *(plan[0] for plan in near)])
+        return (due[(start_ns <= due) & (due < start_ns + length_ns)] + elapsed_ns).tolist()
+
+    by_round = [measured(number * duration_ns, duration_ns) for number in range(20)]
+    assert [*itertools.chain(*by_round)] == measured(0, 20 * duration_ns)
+
+
 def test_the_seed_decides_the_plan() -> None:
     assert (drawn("ycsb-a") == drawn("ycsb-a")).all()
     assert (drawn("ycsb-a") != drawn("ycsb-a", seed=2)).any()
