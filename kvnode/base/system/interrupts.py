@@ -21,12 +21,14 @@ def interrupt(number: int, _frame: object = None) -> NoReturn:
     raise KeyboardInterrupt if number == signal.SIGINT else Terminated
 
 
-def is_from_sigint(error: BaseException | None) -> bool:
+def is_from_sigint(error: BaseException) -> bool:
     """Returns whether an error is Ctrl-C, or was raised because of it or during its cleanup."""
-    while error is not None:
-        if isinstance(error, KeyboardInterrupt) and not isinstance(error, Terminated):
+    chain = [error]
+    for link in chain:
+        if isinstance(link, KeyboardInterrupt) and not isinstance(link, Terminated):
             return True
-        error = error.__cause__ or error.__context__
+        earlier = link.__cause__, link.__context__
+        chain += [each for each in earlier if each is not None and each not in chain]
     return False
 
 

@@ -54,6 +54,7 @@ def stop(process, number):
         ("put a 1", None),
         ("lock a -- true", 5),
         ("render a.j2 a.txt --prefix /a/", 5),
+        pytest.param("ui --port=0 --no-browser", 5, marks=pytest.mark.slow(seconds=5)),
         *(
             pytest.param(command, None, marks=pytest.mark.slow(seconds=5))
             for command in (

@@ -170,7 +170,12 @@ def any_speed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("any_speed")
-def test_a_sweep_reports_the_load_that_was_carried(bench: Bench, node: Node) -> None:
+def test_a_sweep_reports_the_load_that_was_carried(
+    bench: Bench, node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Whether the generator is the limit depends on the machine, and decides what a sweep reports.
+    for bound in "BUSY_PART_MAX", "LATE_PART_MAX":
+        monkeypatch.setattr(f"kvnode.loadgen.measurement.{bound}", float("inf"))
     sweep = f"sweep --endpoints {node.address} --key-space-size 5"
     said = bench(f"{sweep} kubernetes --total 20 --kubernetes-nodes 1000 --max 1500 --slo max<1h")
     assert said.index("at 1,000 nodes: it met the objectives") < said.index("removing the keys")
