@@ -174,7 +174,7 @@ def _is_in_use(url: str, flag: str) -> bool:
         if error.errno == errno.EADDRINUSE:
             return True
         raise ConfigError(
-            f"can't listen on {url}: {error.strerror}; {remedy(error, url, flag)}"
+            f"can't listen on {url}: {error.strerror}; {remedy(error.errno, url, flag)}"
         ) from None
     return False
 

@@ -22,8 +22,9 @@ def open_sockets(urls: tuple[str, ...], flag: str) -> dict[str, list[socket.sock
         try:
             socks = listen_all(address)
         except OSError as error:
+            advice = remedy(error.errno, url, flag)
             raise ConfigError(
-                f"can't listen on {url}: {error.strerror or error}; {remedy(error, url, flag)}"
+                f"can't listen on {url}: {error.strerror or error}; {advice}"
             ) from None
         opened[real_url(url, address, socks[0])] = socks
     return opened
@@ -102,9 +103,9 @@ def real_url(url: str, address: Address, sock: socket.socket) -> str:
     return f"{address.scheme}://{address._replace(port=sock.getsockname()[1]).netloc}"
 
 
-def remedy(error: OSError, url: str, flag: str) -> str:
-    """Returns advice for the user when the listener for a URL of `flag` can't be opened."""
-    if error.errno == errno.EADDRINUSE:
+def remedy(code: int | None, url: str, flag: str) -> str:
+    """Returns advice for the user when the listener for a URL of `flag` fails with this errno."""
+    if code == errno.EADDRINUSE:
         advice = f"stop what uses it, or set --{flag}"
         if url.startswith("unix"):
             return advice
@@ -112,7 +113,7 @@ def remedy(error: OSError, url: str, flag: str) -> str:
             f"{advice}. It may be a kvnode's native port, which by default is its client port plus "
             f"{ZMQ_PORT_OFFSET}: start that node with --listen-zmq-urls=off"
         )
-    if error.errno == errno.EACCES:
+    if code == errno.EACCES:
         return f"run as a privileged user, or set --{flag} to a port of 1024 or above"
     return f"set --{flag} to an address of this machine"
 

@@ -339,7 +339,7 @@ class PeerSockets(SocketSet):
                     self._endpoints.close()
                     raise ConfigError(
                         f"can't listen on {url}: {error.strerror}; "
-                        f"{remedy(error, url, 'listen-peer-urls')}"
+                        f"{remedy(error.errno, url, 'listen-peer-urls')}"
                     ) from None
         self._library = functions()
         super().__init__()

@@ -81,6 +81,8 @@ def _open_native(config: Config) -> SocketsByUrl:
         except OSError as error:
             text = f"can't listen on {url}: {error.strerror or error}"
             if config.listen_zmq_explicit:
-                raise ConfigError(f"{text}; {remedy(error, url, 'listen-zmq-urls')}") from None
+                raise ConfigError(
+                    f"{text}; {remedy(error.errno, url, 'listen-zmq-urls')}"
+                ) from None
             log.error(f"{text}: THE NATIVE PROTOCOL IS NOT SERVED; set --listen-zmq-urls")
     return opened
