@@ -34,6 +34,10 @@ MODEST = {
 
 Those of reads, writes, bytes and work each stand for roughly a millisecond of CPU per second. This
 keeps many cheap requests from outranking a few costly ones."""
+CONSOLE_NAME = "kvnode-console"
+"""The name that `kvnode ui` sends."""
+_OUTLIER_FACTOR = 3
+_TRAFFIC = ("reads", "writes", "bytes", "work")
 _NO_OWNER = "(others)"
 _PERIOD_MS_MIN = 1000  # a gateway that has just started must not turn one request into a flood
 _CLIENT_RATES = ("reads", "writes", "errors", "bytes_in", "bytes_out", "work")
@@ -111,7 +115,7 @@ class MemberAnswer:
 
 @dataclass(frozen=True)
 class ClusterLoad:
-    """The load of the last 5 to 10 seconds. The rows that stand out most come first."""
+    """The load of the last 5 to 10 seconds. The rows are in the order of `ranked`."""
 
     clients: list[ClientLoad]
     prefixes: list[KeyLoad]
@@ -131,10 +135,12 @@ class _LimitKey(NamedTuple):
 def ranked[Row: (ClientLoad, KeyLoad)](rows: Iterable[Row], column: str = "load") -> list[Row]:
     """Sorts rows by a column of MODEST, the largest first.
 
-    A row's "load" is the factor by which it exceeds the usual value, in its most unusual column.
-    The usual value is the column's median plus its MODEST value. If the median client makes 50
-    reads per second, one with 3,000 has the load 3,000 / (50 + 100) = 20. Without MODEST, a single
-    watch among clients that have none would outrank it.
+    For "load", the outliers come first. A row's factor is how far it exceeds the usual value, in
+    its most unusual column. The usual value is the column's median plus its MODEST value. If the
+    median client makes 50 reads per second, one with 3,000 has the factor 3,000 / (50 + 100) = 20.
+
+    A small factor means nothing: six idle connections would outrank 30 requests per second. So the
+    other rows follow by their traffic. That of a console doesn't count, since it is only looking.
     """
     rows = sorted(rows, key=repr)  # equal rows keep their order from one report to the next
     if not rows or column != "load":
@@ -144,7 +150,14 @@ def ranked[Row: (ClientLoad, KeyLoad)](rows: Iterable[Row], column: str = "load"
         for name, modest in MODEST.items()
         if hasattr(rows[0], name)
     }
-    return sorted(rows, key=lambda row: -max(getattr(row, name) / usual[name] for name in usual))
+
+    def load(row: Row) -> tuple[float, float, float]:
+        factor = max(getattr(row, name) / usual[name] for name in usual)
+        traffic = sum(getattr(row, name, 0) / MODEST[name] for name in _TRAFFIC)
+        is_console = isinstance(row, ClientLoad) and row.name == CONSOLE_NAME
+        return factor if factor >= _OUTLIER_FACTOR else 0, 0 if is_console else traffic, factor
+
+    return sorted(rows, key=load, reverse=True)
 
 
 def grouped(clients: Iterable[ClientLoad], by: str) -> list[ClientLoad]:

@@ -7,6 +7,7 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, RequestError
 from kvnode.client.client import Client
 from kvnode.client.load import (
+    CONSOLE_NAME,
     MODEST,
     ClientLoad,
     ClusterLoad,
@@ -19,7 +20,6 @@ from kvnode.client.load import (
 from kvnode.console.access import Json
 
 ROWS_MAX = 100
-CONSOLE_NAME = "kvnode-console"
 Grouping = Literal["client", "user", "address", "prefix", "key"]
 
 

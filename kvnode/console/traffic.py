@@ -9,9 +9,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from kvnode.base.codes import Kind
 from kvnode.client.credentials import Credentials
+from kvnode.client.load import CONSOLE_NAME
 from kvnode.client.reads.metrics_page import percentile, read_metrics
 from kvnode.console.access import Json
-from kvnode.console.clients import CONSOLE_NAME
 
 CHART_SECONDS = 300
 PAUSE_SECONDS_MAX = 3.0

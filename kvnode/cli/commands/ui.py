@@ -33,10 +33,11 @@ def ui(args: Args) -> None:
     It works with kvnode and etcd, and runs until you press Ctrl-C. The address that it prints has a
     secret token. Anybody on this machine who knows it can act as your user.
     """
-    from kvnode.console import access, clients, open_browser, server
+    from kvnode.client.load import CONSOLE_NAME
+    from kvnode.console import access, open_browser, server
 
     credentials = global_flags.credentials(args)
-    connect = partial(global_flags.connect, timeout=_CALL_SECONDS, name=clients.CONSOLE_NAME)
+    connect = partial(global_flags.connect, timeout=_CALL_SECONDS, name=CONSOLE_NAME)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with ExitStack() as stack:
         listener = stack.enter_context(server.listen(args.port))

@@ -75,7 +75,7 @@ function Load({ query, rows, unlisted, notes, members, console_name: consoleName
         ${isSampled ? "These rates are estimated from samples of the last 5 to 10 seconds."
           : "Rates cover the last 5 to 10 seconds on all members. A watch's lag is in revisions."}
         ${by !== "client" && " They include this console's own requests."}
-        ${!sort && " The row that stands out most comes first."}</span>
+        ${!sort && " Rows that stand out come first, and then the busiest."}</span>
       ${by === "prefix" && html`Depth<div class="btn-group">${DEPTHS.map((choice) => html`
         <${Button} onClick=${() => go("clients", { ...query, depth: choice })}
                    aria-pressed=${choice === depth}>${choice}<//>`)}</div>`}

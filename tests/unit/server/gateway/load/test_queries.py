@@ -8,7 +8,15 @@ import pytest
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import COMPACTION_WORK, DEFRAG_WORK_PER_SECOND
 from kvnode.cli.output.load_table import limit_line
-from kvnode.client.load import ClientLoad, ClusterLoad, decode_load, grouped, lease_notes, ranked
+from kvnode.client.load import (
+    CONSOLE_NAME,
+    ClientLoad,
+    ClusterLoad,
+    decode_load,
+    grouped,
+    lease_notes,
+    ranked,
+)
 from kvnode.net.frames import Frame, LoadQuery
 from kvnode.net.members import Member
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
@@ -140,6 +148,22 @@ def test_a_culprit_comes_before_busy_clients(noise: dict[str, Any]) -> None:
     lister = ClientLoad("", "10.0.0.3", "", reads=10, bytes_out=5e6, work=30_000)
     culprit = ClientLoad("", "10.0.0.4", "", **noise)
     assert ranked([reader, writer, lister, culprit])[0] == culprit
+
+
+@pytest.mark.parametrize("traffic", [{"reads": 30}, {"writes": 30}, {"reads": 2}])
+@pytest.mark.parametrize(("connections", "is_outlier"), [(6, False), (62, False), (63, True)])
+def test_a_working_client_comes_before_idle_ones(traffic, connections, is_outlier) -> None:
+    worker = ClientLoad("", "10.0.0.1", "", connections=1, **traffic)
+    console = ClientLoad("", "10.0.0.2", CONSOLE_NAME, connections=4, reads=40, errors=0.5)
+    idle = ClientLoad("", "10.0.0.3", "", connections=connections)
+    quiet = ClientLoad("", "10.0.0.4", "", connections=1)
+    assert ranked([console, idle, quiet, worker])[0] == (idle if is_outlier else worker)
+
+
+def test_a_console_can_be_an_outlier() -> None:
+    worker = ClientLoad("", "10.0.0.1", "", reads=30)
+    console = ClientLoad("", "10.0.0.2", CONSOLE_NAME, bytes_out=1e7)
+    assert ranked([worker, console])[0] == console
 
 
 def test_leases_without_an_owner_are_explained() -> None:
