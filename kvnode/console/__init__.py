@@ -5,8 +5,10 @@ docs/guides/use-the-console.md. Read `server` first, and then `keys`.
 
     server             the routes, and the checks that every request passes
     keys, edits        browsing and searching; writing
+    attempts           whether a write with a lost response is the one in the store
     history            revisions, undoing and sizes, through kvnode.pipeline
-    cluster, traffic   the members, and the charts from their metrics
+    members            finds the members, and asks each for its status
+    cluster, traffic   describes them, and makes the charts from their metrics
     alarms             what the members' errors mean, and what to do
     clients            the load by client, as `kvnode top` shows it
     leases             leases and locks

@@ -88,16 +88,23 @@ class Access:
         """Returns the subfolders that are a granted prefix, or lead to a grant, in order.
 
         For example, a grant of the prefix /team/a gives /team/ in the folder /, and /team/a/ in it.
+        A prefix such as /svc/pay- is only the start of its folders' names, so it gives only /svc/.
         """
         readable = self.spans(folder)
         subfolders = set()
         for span in readable + self._writable_parts(readable):
             is_prefix = span != EVERYTHING and span == prefix_range(span.start)
-            granted = as_folder(span.start) if is_prefix else span.start
+            names_folder = is_prefix and span.start[-1:].isalnum()
+            granted = as_folder(span.start) if names_folder else span.start
             name, slash, _ = granted.removeprefix(folder).partition(b"/")
             if slash:
                 subfolders.add(folder + name + slash)
         return sorted(subfolders)
+
+    def granted_parts(self, prefix: bytes) -> list[KeySpan]:
+        """Returns the readable parts of a prefix or, if all is readable, the writable parts."""
+        readable = self.spans(prefix)
+        return self._writable_parts(readable) if self.covers(prefix) else readable
 
     def why_incomplete(self, prefix: bytes) -> list[str]:
         """Returns the reasons why a list of the keys with a prefix may lack some."""

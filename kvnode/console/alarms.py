@@ -22,12 +22,16 @@ class _Explanation(NamedTuple):
     remedy: str
 
 
+_FREE_SPACE = (  # a compaction keeps the deletions of its own revision
+    "To free space, delete keys, and run `kvnode compaction REVISION` with a revision after the "
+    "deletion. If there is none yet, delete one more key. Changes up to that revision then can't "
+    "be undone."
+)
 _QUOTA_FULL = _Explanation(
     "The quota is full (NOSPACE)",
     "Puts and new leases are refused. Reads and deletes still work.",
-    "Find what fills the store with `kvnode du`. Delete keys and run `kvnode compaction REVISION`, "
-    "or raise `--quota-backend-bytes`. After a compaction, changes up to that revision can't be "
-    "undone. If the alarm stays, as it does on etcd, run `kvnode defrag --cluster` and "
+    f"Raise `--quota-backend-bytes`, or find what fills the store with `kvnode du`. {_FREE_SPACE} "
+    "If the alarm stays, as it does on etcd, run `kvnode defrag --cluster` and "
     "`kvnode alarm disarm`.",
 )
 _CORRUPT = _Explanation(
@@ -47,8 +51,8 @@ _FENCE = _Explanation(
 _DISK_FULL = _Explanation(
     "A disk is almost full",
     "Puts are refused there, and everywhere if the disks of a majority are full.",
-    "Enlarge the disk, or delete keys and run `kvnode compaction REVISION`. Never delete files in "
-    "the data directory. Writes resume by themselves.",
+    f"Enlarge the disk, but never delete files in the data directory. {_FREE_SPACE} Writes resume "
+    "by themselves.",
 )
 _CORRUPTION_FOUND = _Explanation(
     "Corrupt data was found",

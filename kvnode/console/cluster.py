@@ -1,61 +1,34 @@
-"""Asks each member for its status and its metrics. This needs no quorum.
+"""Describes the cluster: its members, their alarms and lags, and the charts of their metrics."""
 
-The user's endpoints are tried first, because a member may advertise a URL that can't be reached
-from here. An advertised URL is used only if it has the same scheme, so that a password never goes
-over a weaker connection than the user chose.
-"""
-
-import re
 import time
-from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from threading import Lock
 
-from kvnode.base.errors import CallerError, KvnodeError, RequestError
-from kvnode.client.client import Client
+from kvnode.base.errors import CallerError, KvnodeError, reason_of
 from kvnode.client.credentials import Credentials
 from kvnode.client.results import MemberInfo, StatusResult
-from kvnode.console.access import PROBE_SECONDS, Json
+from kvnode.console.access import PROBE_SECONDS, Json, NoQuorumError
 from kvnode.console.alarms import explain_alarms
+from kvnode.console.members import MemberFinder, Responder, Survey, concurrently
 from kvnode.console.traffic import MemberMetrics, TrafficCharts, fetch_metrics
 
 
 @dataclass
-class _Responder:
-    """A member that has answered at `url`. Only a scrape fills in the last three fields."""
+class _Scrape:
+    """What only the Cluster page asks a member for."""
 
-    url: str
-    status: StatusResult
-    members: list[MemberInfo]  # empty for a learner, which lists them only on its native port
     lag: int | None = None
     metrics: MemberMetrics | None = None
     why_no_metrics: str = ""
 
-    @property
-    def id(self) -> int:
-        return self.status.header.member_id
-
 
 class ClusterRoutes:
-    """`connect` makes a client for one URL, with the user's login."""
-
-    def __init__(
-        self, urls: list[str], connect: Callable[[str], Client], credentials: Credentials
-    ) -> None:
-        self._urls = urls
-        self._scheme = urls[0].partition(":")[0]
-        self._connect = connect
+    def __init__(self, finder: MemberFinder, credentials: Credentials) -> None:
+        self._finder = finder
         self._credentials = credentials
-        self._clients: dict[str, Client] = {}
-        self._members: list[MemberInfo] = []
         self._traffic = TrafficCharts()
         self._lock = Lock()
-
-    def close(self) -> None:
-        for client in list(self._clients.values()):
-            client.close()
 
     def cluster(self, scrape: bool = True) -> Json:
         """Returns the members, the alarms, the age of the last backup and the charts' points.
@@ -65,111 +38,61 @@ class ClusterRoutes:
         """
         started = time.time()
         with self._lock:
-            responders = self._find_responders()
-            statuses = [responder.status for responder in responders.values()]
+            survey = self._finder.survey()
+            statuses = [responder.status for responder in survey.responders.values()]
             # A member that is cut off may still believe in a leader of an earlier term.
-            newest = max(statuses, key=lambda status: (status.raft_term, bool(status.leader)))
+            term, leader = max(((each.raft_term, each.leader) for each in statuses), default=(0, 0))
+            scrapes = {id: _Scrape() for id in survey.responders}
             if scrape:
-                self._scrape(responders, newest.leader, started)
-            members = [
-                self._describe_member(member, responders.get(member.id), newest.leader)
-                for member in sorted(self._members, key=lambda member: member.name)
-            ]
+                self._scrape(survey, scrapes, leader, started)
             backup_ages = [
-                each.metrics.backup_age_seconds for each in responders.values() if each.metrics
+                each.metrics.backup_age_seconds for each in scrapes.values() if each.metrics
             ]
             errors = {status.header.member_id: status.errors for status in statuses}
-            names = {member.id: member.name for member in self._members}
+            names = {member.id: member.name for member in survey.members}
             return {
-                "id": f"{newest.header.cluster_id:x}",
-                "term": newest.raft_term,
-                "revision": max(status.revision for status in statuses),
-                "members": members,
+                "term": term or None,
+                "revision": max((status.revision for status in statuses), default=None),
+                "members": [
+                    self._describe_member(member, survey, scrapes, leader)
+                    for member in survey.members
+                ],
                 "alarms": explain_alarms(errors, names),
                 "points": list(self._traffic.points) if scrape else [],
                 "charts": self._traffic.has_figures,
                 "backup_age": min((age for age in backup_ages if age is not None), default=None),
             }
 
-    def _find_responders(self) -> dict[int, _Responder]:
-        """Updates the member list, and returns those that answer by ID. Errors: the client's."""
-        answers = _concurrently(self._ask, self._urls)
-        responders = _by_id(answers)
-        member_lists = (each.members for each in responders.values() if each.members)
-        self._members = next(member_lists, self._members)
-        missing = [member for member in self._members if member.id not in responders]
-        advertised = {url for member in missing for url in self._advertised(member)}
-        responders = _by_id(_concurrently(self._ask, advertised - set(self._urls))) | responders
-        if not responders:
-            errors = [answer for answer in answers if isinstance(answer, KvnodeError)]
-            # A member's refusal says more than another one's silence.
-            raise max(errors, key=lambda error: isinstance(error, RequestError))
-        if not self._members:
-            raise CallerError(
-                "Only a learner responds, and it does not list the members. Add a voting member to "
-                "--endpoints."
-            )
-        return responders
-
-    def _advertised(self, member: MemberInfo) -> list[str]:
-        urls = member.zmq_urls if self._scheme == "tcp" else member.client_urls
-        return [url for url in urls if re.fullmatch(rf"{self._scheme}://[^@,/]+:\d+/?", url)]
-
-    def _ask(self, url: str) -> _Responder | KvnodeError:
-        if url not in self._clients:
-            self._clients[url] = self._connect(url)
-        client = self._clients[url]
-        try:
-            status = client.status(timeout=PROBE_SECONDS)
-            if status.is_learner and self._scheme != "tcp":
-                return _Responder(url, status, members=[])
-            members = client.member_list(serializable=True, timeout=PROBE_SECONDS).members
-        except KvnodeError as error:
-            return error
-        return _Responder(url, status, members)
-
-    def _scrape(self, responders: dict[int, _Responder], leader: int, started: float) -> None:
-        if leader in responders:
-            self._measure_lags(responders[leader], responders.values())
-        _concurrently(self._read_metrics, responders.values())
-        metrics = {id: each.metrics for id, each in responders.items() if each.metrics}
+    def _scrape(
+        self, survey: Survey, scrapes: dict[int, _Scrape], leader: int, started: float
+    ) -> None:
+        if leader in survey.responders:
+            for id, lag in _measure_lags(survey.responders, leader).items():
+                scrapes[id].lag = lag
+        concurrently(
+            lambda member: self._read_metrics(
+                member, survey.responders[member.id], scrapes[member.id]
+            ),
+            [member for member in survey.members if member.id in scrapes],
+        )
+        metrics = {id: each.metrics for id, each in scrapes.items() if each.metrics}
         self._traffic.add(started, time.time(), metrics)
 
-    def _measure_lags(self, leader: _Responder, responders: Iterable[_Responder]) -> None:
-        """A lag counts the entries that were committed before a member was asked, and not applied.
-
-        So the leader is asked first, and the members right after it. The statuses that found them
-        won't do: these may be seconds apart, and every write in between would count as lag.
-        """
-
-        def status(responder: _Responder) -> StatusResult:
-            return self._clients[responder.url].status(timeout=PROBE_SECONDS)
-
-        def measure(responder: _Responder) -> None:
-            with suppress(KvnodeError):
-                responder.lag = max(0, committed - status(responder).raft_applied_index)
-
-        with suppress(KvnodeError):
-            committed = status(leader).raft_index
-            _concurrently(measure, responders)
-
-    def _read_metrics(self, responder: _Responder) -> None:
-        urls = [responder.url]
-        if self._scheme == "tcp":  # the native port has no /metrics
-            client_urls = {member.id: member.client_urls for member in self._members}
-            urls = client_urls.get(responder.id, [])
+    def _read_metrics(self, member: MemberInfo, responder: Responder, scrape: _Scrape) -> None:
+        # The native port has no /metrics.
+        urls = member.client_urls if self._finder.scheme == "tcp" else [responder.url]
         for url in urls:
             try:
-                responder.metrics = fetch_metrics(url, self._credentials, PROBE_SECONDS)
+                scrape.metrics = fetch_metrics(url, self._credentials, PROBE_SECONDS)
             except (OSError, ValueError, CallerError) as error:
-                responder.why_no_metrics = (
+                scrape.why_no_metrics = (
                     f"Its /metrics can't be read ({error}). {self._metrics_remedy(url)}"
                 )
             else:
                 return
 
     def _metrics_remedy(self, url: str) -> str:
-        if self._scheme == "tcp" and url.startswith("https:"):
+        if self._finder.scheme == "tcp" and url.startswith("https:"):
             return (
                 f"Run kvnode ui --endpoints {url} with --cacert, and with --cert and --key if the "
                 "member requires them."
@@ -177,9 +100,9 @@ class ClusterRoutes:
         return f"Check that {url}/metrics can be reached from here."
 
     def _describe_member(
-        self, member: MemberInfo, responder: _Responder | None, leader: int
+        self, member: MemberInfo, survey: Survey, scrapes: dict[int, _Scrape], leader: int
     ) -> Json:
-        """`state` is "up", "unreachable", or "not asked" if the console has no URL for it."""
+        """`state` is "up", "unreachable" or "not asked". For the last two, `problem` says why."""
         fields: Json = {
             "id": f"{member.id:x}",
             "name": member.name,
@@ -187,23 +110,42 @@ class ClusterRoutes:
             "leader": member.id == leader,
             "url": next(iter(member.client_urls), ""),
         }
-        if responder:
-            return fields | _describe_responder(responder)
-        if member.name and not self._advertised(member):  # it has no name until it has started
-            why = f"It advertises no {self._scheme}:// address."
-            return fields | {"state": "not asked", "why_not_asked": why, "why_no_metrics": why}
-        # The others may not have noticed yet that their leader is gone.
-        why = "It does not respond."
-        return fields | {"state": "unreachable", "leader": False, "why_no_metrics": why}
+        if member.id in survey.responders:
+            return fields | _describe_responder(survey.responders[member.id], scrapes[member.id])
+        failure = survey.failures.get(member.id)
+        if isinstance(failure, NoQuorumError):
+            state, problem = "not asked", "It responds, but has no quorum to check the password."
+        elif failure:
+            state, problem = "unreachable", reason_of(failure)
+        elif member.name:
+            state, problem = "not asked", f"It advertises no {self._finder.scheme}:// address."
+        else:
+            state, problem = "unreachable", "It was added, and has not started yet."
+        if state == "unreachable":
+            fields["leader"] = False  # the others may not have noticed yet that it is gone
+        return fields | {"state": state, "problem": problem, "why_no_metrics": "It can't be asked."}
 
 
-def _concurrently[T, R](function: Callable[[T], R], items: Iterable[T]) -> list[R]:
-    with ThreadPoolExecutor() as pool:
-        return list(pool.map(function, items))
+def _measure_lags(responders: dict[int, Responder], leader: int) -> dict[int, int]:
+    """A lag counts the entries that were committed before a member was asked, and not applied.
 
+    So the leader is asked first, and the members right after it. The statuses that found them
+    won't do: these may be seconds apart, and every write in between would count as lag.
+    """
 
-def _by_id(answers: list[_Responder | KvnodeError]) -> dict[int, _Responder]:
-    return {answer.id: answer for answer in answers if isinstance(answer, _Responder)}
+    def maybe_status(id: int) -> StatusResult | None:
+        with suppress(KvnodeError):
+            return responders[id].client.status(timeout=PROBE_SECONDS)
+        return None
+
+    first = maybe_status(leader)
+    if first is None:
+        return {}
+    return {
+        status.header.member_id: max(0, first.raft_index - status.raft_applied_index)
+        for status in concurrently(maybe_status, responders)
+        if status and status.header.member_id in responders
+    }
 
 
 def _product(url: str, status: StatusResult, metrics: MemberMetrics | None) -> str:
@@ -217,8 +159,8 @@ def _product(url: str, status: StatusResult, metrics: MemberMetrics | None) -> s
     return f"etcd {status.version}"
 
 
-def _describe_responder(responder: _Responder) -> Json:
-    status, metrics = responder.status, responder.metrics
+def _describe_responder(responder: Responder, scrape: _Scrape) -> Json:
+    status, metrics = responder.status, scrape.metrics
     return {
         "state": "up",
         "url": responder.url,
@@ -226,7 +168,9 @@ def _describe_responder(responder: _Responder) -> Json:
         "has_leader": bool(status.leader),
         "size": status.db_size,
         "used": status.db_size_in_use,
-        "lag": responder.lag,
+        "lag": scrape.lag,
         "quota": status.db_size_quota or (metrics and metrics.quota_bytes),
-        "why_no_metrics": "" if metrics else responder.why_no_metrics,
+        # etcd's quota counts the file's free pages too. Only kvnode reports its oldest revision.
+        "quota_counts_file": not status.oldest_revision,
+        "why_no_metrics": "" if metrics else scrape.why_no_metrics,
     }

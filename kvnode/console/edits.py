@@ -10,6 +10,7 @@ Invariants:
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Literal
 
 from kvnode.base.codes import Code
@@ -23,6 +24,7 @@ from kvnode.client.messages import Condition, Operation, RangeGuard
 from kvnode.console import text_checks
 from kvnode.console.access import Json
 from kvnode.console.keys import with_value
+from kvnode.console.leases import unless_denied
 from kvnode.console.value_types import maybe_type_name
 
 _TOO_LARGE = "this change is too large to carry a message; make it without one"
@@ -40,11 +42,27 @@ class EditRoutes:
         self._client = client
 
     def check(
-        self, path: Key, value: bytes, format: Literal["json", "yaml"] | None, metadata: bytes = b""
+        self,
+        path: Key,
+        value: bytes,
+        format: Literal["json", "yaml"] | None,
+        metadata: bytes = b"",
+        is_new: bool = False,
     ) -> Json:
-        """Returns how a typed key is spelled, the value's type, and its faults in a format."""
+        """Returns how a typed key is spelled, the value's type, and its faults in a format.
+
+        is_new: the key does not exist. `clash` is then a name that it would make both a key and a
+            folder. Errors: CallerError if it is the name of a folder.
+        """
+        if is_new and path.endswith(b"/"):
+            raise CallerError(
+                f"{name_of(path)} is the name of a folder. Add the key's name after the slash. A "
+                "folder appears with its first key."
+            )
+        clash = self._maybe_clash(path) if is_new else None
         return {
             "path": name_of(path),
+            "clash": clash and name_of(clash),
             "type": maybe_type_name(value, metadata),
             "problems": text_checks.problems(value, format) if format else [],
         }
@@ -123,6 +141,19 @@ class EditRoutes:
             delete(path, prefix=True),
             publish if message else None,
         )
+
+    def _maybe_clash(self, path: bytes) -> bytes | None:
+        """Looks for keys below a new key, and for a key with the name of one of its folders."""
+
+        def exists(key: bytes, prefix: bool = False) -> bool:
+            count = partial(self._client.range, count_only=True, serializable=True)
+            response = unless_denied(lambda: count(key, prefix=prefix))
+            return response is not None and response.count > 0
+
+        if exists(path + b"/", prefix=True):
+            return path
+        folders = (path[:at] for at in range(1, len(path)) if path.startswith(b"/", at))
+        return next(filter(exists, folders), None)
 
     def _conflict(self, path: Key, value: bytes | None, metadata: bytes | None) -> Json:
         response = self._client.range(path, stamps=True, metadata=True)

@@ -14,15 +14,16 @@ from kvnode.base.errors import (
     RequestError,
     UnavailableError,
     UncertainError,
-    command_line_text,
     reason_of,
 )
 from kvnode.base.text.phrases import SEES_NO_LEADER
 from kvnode.client.client import Client
 from kvnode.console.access import LOGIN_CODES, PROBE_SECONDS, Access, NoQuorumError
+from kvnode.pipeline.changes import PartialWriteError
 from kvnode.pipeline.errors import CompactedReadError
 
 NO_QUORUM = HTTPStatus.FAILED_DEPENDENCY
+PARTLY_WRITTEN = HTTPStatus.CONFLICT
 UNKNOWN_OUTCOME = HTTPStatus.GATEWAY_TIMEOUT
 LOGIN_REFUSED = HTTPStatus.NETWORK_AUTHENTICATION_REQUIRED
 _ROUTES_FOR_ROOT = "clients", "cluster"
@@ -66,7 +67,7 @@ def find_cause(
 
 def explain_failure(error: Exception, route: str, writes: bool, access: Access) -> tuple[str, int]:
     """Returns the text and the status. After a refusal, `access` looks up the roles again."""
-    reason = command_line_text(error) if writes else reason_of(error)
+    reason = reason_of(error)
     code = error.code if isinstance(error, RequestError) else None
     if code == Code.PERMISSION_DENIED:
         if route not in _ROUTES_FOR_ROOT:  # every page keeps asking for the cluster
@@ -90,6 +91,11 @@ def explain_failure(error: Exception, route: str, writes: bool, access: Access) 
         return reason, NO_QUORUM
     if isinstance(error, UncertainError) and writes:
         return reason, UNKNOWN_OUTCOME
+    if isinstance(error, PartialWriteError):
+        return reason, PARTLY_WRITTEN
+    if isinstance(error, UnavailableError) and writes:
+        # The client says that nothing was changed, but it knows nothing of earlier attempts.
+        reason = f"This attempt has failed: {reason}"
     if isinstance(error, PeerError):
         text = f"{reason}. Check that the members are running, and can be reached from here."
         return text, HTTPStatus.SERVICE_UNAVAILABLE

@@ -3,9 +3,11 @@
 `progress` raises an error when the page has stopped waiting, which ends a long read.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cache, partial
 from hashlib import sha256
+from heapq import nlargest
+from operator import itemgetter
 from tempfile import TemporaryFile
 from typing import BinaryIO, Literal
 
@@ -13,13 +15,14 @@ import msgspec
 
 from kvnode import pipeline
 from kvnode.base.codes import Code
-from kvnode.base.errors import CallerError, RequestError
+from kvnode.base.errors import CallerError, CompactedError, RequestError
 from kvnode.base.limits import CONSOLE_PAGE_ENTRIES, TXN_OPS_DEFAULT
 from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.key_names import Key, name_of
 from kvnode.client.browsing.readable_keys import EVERYTHING, KeySpan
 from kvnode.client.client import Client
 from kvnode.client.messages import as_folder, prefix_range
+from kvnode.client.results import Event
 from kvnode.console.access import Access, Json, maybe_unchanged
 from kvnode.console.changed_keys import describe_changes, describe_summary, keys_of_revision
 from kvnode.console.keys import describe_stamp
@@ -78,6 +81,38 @@ class HistoryRoutes:
                 }
                 for revision in history.revisions[:limit]
             ],
+        }
+
+    def deletions(self, path: Key, progress: Progress) -> Json:
+        """Returns the subfolders and keys in which the user's grants had a deletion, newest first.
+
+        A user with only a part of a folder needs their own histories, and a deleted one is listed
+        nowhere else. `more` says that there are older ones.
+        """
+        revisions: dict[bytes, int] = {}
+        for span in self._access.granted_parts(path):
+            for events in self._events_since_compaction(span):
+                for event in events:
+                    if event.type == "DELETE":
+                        name, slash, _ = event.kv.key.removeprefix(path).partition(b"/")
+                        entry = path + name + slash
+                        revisions[entry] = max(revisions.get(entry, 0), event.kv.mod_revision)
+                # One more than a page shows that there are more.
+                revisions = dict(
+                    nlargest(CONSOLE_PAGE_ENTRIES + 1, revisions.items(), key=itemgetter(1))
+                )
+                progress("reading", 0, None)
+        entries = [
+            {
+                "path": name_of(entry),
+                "folder": entry != path and entry.endswith(b"/"),
+                "revision": revision,
+            }
+            for entry, revision in revisions.items()
+        ]
+        return {
+            "entries": entries[:CONSOLE_PAGE_ENTRIES],
+            "more": len(entries) > CONSOLE_PAGE_ENTRIES,
         }
 
     def revision_keys(self, path: Key, revision: int, limit: int) -> Json:
@@ -190,6 +225,17 @@ class HistoryRoutes:
             raise
         file.seek(0)
         return file
+
+    def _events_since_compaction(self, span: KeySpan) -> Iterator[list[Event]]:
+        """After a compaction meanwhile, it yields some events again."""
+        first = 1
+        while True:
+            try:
+                yield from self._client.past_events(*span, start_revision=first)
+            except CompactedError as error:
+                first = error.revision
+            else:
+                return
 
     def _can_read(self, key: bytes, revision: int) -> bool:
         try:

@@ -111,7 +111,7 @@ class LeaseRoutes:
             for key, lease in leased_keys
             if lease and key.endswith(b"/%x" % lease)
         }
-        incomplete = reader.incomplete
+        incomplete = reader.incomplete or self._access.why_incomplete(b"")
         if len(ids) > CONSOLE_LEASES_MAX:
             incomplete.append(
                 f"Only {CONSOLE_LEASES_MAX:,} of the {len(ids):,} leases were searched for locks. "

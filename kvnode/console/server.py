@@ -18,6 +18,7 @@ import re
 import secrets
 import socket
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, BinaryIO, Self
@@ -41,6 +42,7 @@ from kvnode.base.text.key_names import Key, key_of
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.console.access import Access, Json
+from kvnode.console.attempts import Attempts
 from kvnode.console.clients import ClientRoutes
 from kvnode.console.cluster import ClusterRoutes
 from kvnode.console.edits import EditRoutes
@@ -48,6 +50,7 @@ from kvnode.console.failures import explain_failure, find_cause
 from kvnode.console.history import HistoryRoutes
 from kvnode.console.keys import KeyBrowser
 from kvnode.console.leases import LeaseRoutes
+from kvnode.console.members import MemberFinder
 
 STATIC = Path(__file__).with_name("static")
 HEADERS = {
@@ -102,11 +105,11 @@ class Console:
         self._read_only = read_only
         self._client = connect("")
         self._urls = [*dict.fromkeys(endpoint.url for endpoint in self._client.endpoints)]
-        self._find_cause = partial(
-            find_cause, urls=self._urls, connect_anonymously=connect_anonymously
-        )
+        self._find_cause = partial(find_cause, connect_anonymously=connect_anonymously)
         self._access = Access(self._client, user, read_only)
-        self._cluster = ClusterRoutes(self._urls, connect, credentials)
+        self._attempts = Attempts(self._client, user)
+        self._members = MemberFinder(self._urls, connect, self._find_cause)
+        self._cluster = ClusterRoutes(self._members, credentials)
         self._app = Starlette(routes=self._routes())
 
     def _routes(self) -> list[BaseRoute]:
@@ -126,6 +129,7 @@ class Console:
         quorum_reads: list[_Method] = [
             keys.types,
             history.revisions,
+            history.deletions,
             history.revision_keys,
             history.diff,
             history.rollback_preview,
@@ -135,27 +139,23 @@ class Console:
             history.usage,
             leases.leases,
             leases.locks,
+            self._attempts.outcome,
         ]
-        posts: list[_Method] = [
-            edits.check,
-            edits.save,
-            edits.delete_folder,
-            history.rollback,
-            history.revert,
-        ]
+        writes: list[_Method] = [edits.save, edits.delete_folder, history.rollback, history.revert]
         return [
             Route("/", lambda _: FileResponse(STATIC / "index.html")),
             Mount("/static", StaticFiles(directory=STATIC)),
             *(self._route("GET", method) for method in one_member_reads),
             *(self._route("GET", method, needs_quorum=True) for method in quorum_reads),
-            *(self._route("POST", method) for method in posts),
+            self._route("POST", edits.check),
+            *(self._route("POST", method, writes=True) for method in writes),
         ]
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._cluster.close()
+        self._members.close()
         self._client.close()
 
     def url(self, listener: socket.socket) -> str:
@@ -176,11 +176,14 @@ class Console:
         uvicorn.Server(config).run([listener])
 
     def check(self) -> None:
-        """Logs in, and looks up the user's permissions. Errors: the client's."""
+        """Logs in, and looks up the user's permissions and the members. Errors: the client's."""
         try:
             self._access.spans(b"")
         except UnavailableError as error:
-            raise self._find_cause(error) from None
+            raise self._find_cause(error, self._urls) from None
+        # By the time that a page asks, the endpoints may be gone, or the quorum that a login needs.
+        with suppress(KvnodeError):
+            self._members.survey()
 
     def session(self) -> Json:
         """Describes the console to a page that has just loaded. This needs no cluster."""
@@ -217,7 +220,9 @@ class Console:
             return PlainTextResponse("This console is read-only.", 403)
         return None
 
-    def _route(self, verb: str, method: _Method, needs_quorum: bool = False) -> Route:
+    def _route(
+        self, verb: str, method: _Method, needs_quorum: bool = False, writes: bool = False
+    ) -> Route:
         signature = inspect.signature(method, eval_str=True)
 
         async def endpoint(request: Request) -> Response:
@@ -225,12 +230,16 @@ class Console:
                 arguments = await _arguments(request, signature)
                 if needs_quorum:
                     await run_in_threadpool(self._access.require_quorum)
-                result = await run_in_threadpool(method, **arguments)
+                call: _Method = partial(method, **arguments)
+                if writes:
+                    attempt = request.query_params.get("attempt", "")
+                    call = partial(self._attempts.run, attempt, arguments.get("message", ""), call)
+                result = await run_in_threadpool(call)
             except ClientDisconnect:
                 return Response(status_code=_CLIENT_CLOSED_REQUEST)
             except (KvnodeError, OSError) as error:
-                cause = await run_in_threadpool(self._find_cause, error)
-                text, status = explain_failure(cause, method.__name__, verb == "POST", self._access)
+                cause = await run_in_threadpool(self._find_cause, error, self._urls)
+                text, status = explain_failure(cause, method.__name__, writes, self._access)
                 return PlainTextResponse(text, status)
             if isinstance(result, dict):
                 return Response(msgspec.json.encode(result), media_type="application/json")

@@ -1,23 +1,25 @@
 // Calls the server (server.py), and keeps what a view shows up to date.
 import { useEffect, useState } from "./vendor/libraries.js";
 
-const TOKEN = new URLSearchParams(location.search).get("token");
+export const TOKEN = new URLSearchParams(location.search).get("token");
 const POLL_MS = 1000;
 const POLL_MS_MAX = 10_000;
-const NO_MESSAGE = "The message was not stored, because only kvnode can store messages.";
-const SERVER_GONE = 0;
+export const SERVER_GONE = 0;
 const OLD_TOKEN = 401;
 // failures.py chooses among these.
 export const FORBIDDEN = 403;
+export const PARTLY_WRITTEN = 409;
 export const NO_QUORUM = 424;
 const UNAVAILABLE = 503;
-const UNKNOWN_OUTCOME = 504;
+export const UNKNOWN_OUTCOME = 504;
 export const LOGIN_REFUSED = 511;
 
-// It gets a "write" when there is news of a write. Its `detail` is {path, outcome, reason}.
+// It gets a "write" when there is news of a write.
 export const events = new EventTarget();
 // The user, the endpoints, the version and `read_only`. app.js fills it in before the first view.
 export const session = {};
+// The highest revision that the page has read. A write that it sends now can only get a higher one.
+export let newestRevision = 0;
 
 async function send(name, query, options) {
   const fields = Object.entries({ ...query, token: TOKEN }).filter(([, value]) => value != null);
@@ -30,45 +32,17 @@ async function send(name, query, options) {
 }
 
 export async function read(name, query, signal) {
-  return (await send(name, query, { signal })).json();
+  const response = await (await send(name, query, { signal })).json();
+  newestRevision = Math.max(newestRevision, response.revision ?? 0);
+  return response;
 }
 
 export async function readFile(name, query) {
   return (await send(name, query)).blob();
 }
 
-export async function post(name, fields) {
-  return (await send(name, {}, { method: "POST", body: JSON.stringify(fields) })).json();
-}
-
-// Without an `outcome`, it withdraws the notice about `path`.
-export function announce(path, outcome, reason) {
-  events.dispatchEvent(new CustomEvent("write", { detail: { path, outcome, reason } }));
-}
-
-export const isOutcomeUnknown = (error) => [SERVER_GONE, UNKNOWN_OUTCOME].includes(error.status);
-
-// Every write goes through here, so that the user always learns its outcome. `closed` is the abort
-// signal of its dialog. Closing that can't stop the write. But from then on, the outcome is only
-// announced, and the call throws, so that the caller doesn't act on a page that has moved on.
-export async function write(name, fields, closed) {
-  const tell = (outcome, reason) => announce(fields.path, outcome, reason);
-  closed.onabort = () => tell("pending");
-  let result;
-  try {
-    result = await post(name, fields);
-  } catch (error) {
-    const isUnknown = isOutcomeUnknown(error);
-    if (isUnknown || closed.aborted) tell(isUnknown ? "unknown" : "failed", error.message);
-    if (isUnknown) error.message = `The write may have happened, or still may.\n${error.message}`;
-    throw error;
-  } finally {
-    closed.onabort = null;
-  }
-  if (closed.aborted) tell(result.done ? "late" : "refused", result.message_lost && NO_MESSAGE);
-  else tell(result.message_lost && "done", NO_MESSAGE);
-  closed.throwIfAborted();
-  return result;
+export async function post(name, fields, query) {
+  return (await send(name, query, { method: "POST", body: JSON.stringify(fields) })).json();
 }
 
 export const isOutage = (error) => [SERVER_GONE, OLD_TOKEN, UNAVAILABLE].includes(error?.status);

@@ -3,18 +3,19 @@
 // Views are Preact components, written with htm's templates so that they need no build step.
 // Preact inserts every string as text, and the content security policy forbids any other way.
 import { html, render, useEffect, useRef, useState } from "./vendor/libraries.js";
-import { LOGIN_REFUSED, NO_QUORUM, events, isOutage, mayPass, read, session, useData } from "./api.js";
+import { LOGIN_REFUSED, NO_QUORUM, isOutage, mayPass, read, session, useData } from "./api.js";
 import { Clients } from "./clients.js";
 import { Cluster } from "./cluster.js";
 import { Folder } from "./folder.js";
 import { History } from "./history.js";
 import { EditKey, Key, NewKey } from "./key.js";
 import { Leases, Locks } from "./leases.js";
-import { Badge, Button, Empty, Icon } from "./parts.js";
+import { Badge, Banner, Button, Empty, Icon } from "./parts.js";
 import { currentRoute, leaving, link } from "./routes.js";
 import { Search } from "./search.js";
 import { Tree } from "./tree.js";
 import { Usage } from "./usage.js";
+import { WriteNotices } from "./writes.js";
 
 const SECTIONS = {
   folder: "Keys", cluster: "Cluster", clients: "Clients", leases: "Leases", locks: "Locks",
@@ -72,10 +73,6 @@ function focusSearch(event) {
   document.getElementById("search")?.focus();
 }
 
-const Banner = ({ kind, title, children }) => html`
-  <div class="alert alert-${kind} text-wrap rounded-0 border-0 m-0 py-2" role="alert">
-    <strong>${title}</strong> ${children}</div>`;
-
 const withCode = (text) => text.split("`").map((part, at) => (
   at % 2 ? html`<code>${part}</code>` : part));
 
@@ -132,29 +129,6 @@ function Header({ section, root, status, onSkip }) {
         Keys and searches show one member's own data, which may be out of date.${" "}
         Changes, History, Size, Leases and Locks need a majority of the members.<//>`}
     <div class="alarms">${alarms.map((alarm) => html`<${Alarm} ...${alarm} />`)}</div>`;
-}
-
-// What the user must still learn about a write when its dialog is closed.
-const OUTCOMES = {
-  pending: ["The write may still happen.", "It had been sent already when you cancelled."],
-  unknown: ["The write may have happened, or still may.", "Check the history before repeating it."],
-  late: ["The write has happened.", "It had been sent already when you cancelled."],
-  refused: ["The write that you cancelled has not happened."],
-  failed: ["The write that you cancelled has failed."],
-  done: ["The change was made."],
-};
-
-// Each notice stays until it is closed, or until there is other news about the same path.
-function WriteNotices() {
-  const [notices, setNotices] = useState([]);
-  const update = (news) => setNotices((notices) => (
-    [...notices.filter(({ path }) => path !== news.path), news].filter(({ outcome }) => outcome)));
-  useEffect(() => events.addEventListener("write", ({ detail }) => update(detail)), []);
-  return notices.map(({ path, outcome, reason }) => html`
-    <${Banner} key=${path} kind="warning" title=${OUTCOMES[outcome][0]}>
-      ${OUTCOMES[outcome][1]} <span class="name font-monospace mx-2">${path}</span>
-      <${Button} onClick=${() => update({ path })}>Close<//>
-      <div class="small">${reason}</div><//>`);
 }
 
 function App() {

@@ -1,6 +1,7 @@
 // The cluster: its members and last backup, and charts of its requests.
 import { html, uPlot, useLayoutEffect, useRef } from "./vendor/libraries.js";
-import { Alert, Badge, Loaded, Meter, Table, duration, number, size } from "./parts.js";
+import { session } from "./api.js";
+import { Alert, Badge, Loaded, Meter, Table, counted, duration, number, size } from "./parts.js";
 
 const CHART_SECONDS_MIN = 30;
 const STEP_SECONDS = 1e-4;     // uPlot needs distinct times
@@ -15,6 +16,7 @@ export function Cluster({ status }) {
   return html`
     <h1 class="h4 mb-3">Cluster</h1>
     <${Loaded} from=${status}>${(cluster) => html`
+      <${LostEndpoints} ...${cluster} />
       <${Overview} ...${cluster} />
       <${Table} head=${["Member", "Role", "Address", "Version", "Lag", "Database and quota"]}>
         ${cluster.members.map((member) => html`<${Member} key=${member.id} ...${member} />`)}
@@ -28,6 +30,14 @@ export function Cluster({ status }) {
         </div>`}`}<//>`;
 }
 
+// Only this view follows the list of members. The others use the endpoints.
+function LostEndpoints({ members }) {
+  const urls = members.filter(responds).map(({ url }) => url);
+  return urls.length > 0 && !urls.some((url) => session.endpoints.includes(url)) && html`
+    <${Alert}><strong>No member responds at the console's endpoints.</strong> For the other views,
+      ${" "}run <code>kvnode ui</code> again with <code>--endpoints ${urls.join()}</code>.<//>`;
+}
+
 // Each member counts only the requests that it serves.
 function Uncharted({ members, charts }) {
   const missing = members.filter((member) => member.why_no_metrics);
@@ -39,11 +49,22 @@ function Uncharted({ members, charts }) {
     <//>`;
 }
 
-function memberCount(members) {
+// Returns a text such as "2 of 3 up", or with a noun "2 of 3 voters up".
+function upCount(members, noun) {
   const count = (state) => members.filter((member) => member.state === state).length;
-  if (!count("not asked")) return `${count("up")} of ${members.length} up`;
+  const amount = (count) => (noun ? counted(count, noun) : count);
+  if (!count("not asked")) return `${count("up")} of ${amount(members.length)} up`;
   return ["up", "unreachable", "not asked"].filter(count)
-    .map((state) => `${count(state)} ${state}`).join(", ");
+    .map((state) => `${amount(count(state))} ${state}`).join(", ");
+}
+
+// Learners are counted apart, because the quorum does not depend on them.
+function memberCount(members) {
+  const learners = members.filter(({ learner }) => learner);
+  if (!learners.length) return upCount(members);
+  return html`
+    ${upCount(members.filter(({ learner }) => !learner), "voter")}${" "}
+    <div class="fs-6 text-body-secondary">${upCount(learners, "learner")}</div>`;
 }
 
 function Overview({ members, term, revision, alarms, backup_age: backupAge }) {
@@ -51,8 +72,8 @@ function Overview({ members, term, revision, alarms, backup_age: backupAge }) {
   const tiles = {
     Members: memberCount(members),
     Leader: members.find((member) => member.leader)?.name ?? none,
-    Revision: revision,
-    "Raft term": term,
+    Revision: revision ?? "Unknown",
+    "Raft term": term ?? "Unknown",
     Alarms: alarms.length || none,
     "Last backup": backupAge === null ? "None known" : `${duration(backupAge)} ago`,
   };
@@ -60,13 +81,14 @@ function Overview({ members, term, revision, alarms, backup_age: backupAge }) {
     <div class="card card-body"><dt>${name}</dt><dd class="fs-5">${value}</dd></div>`)}</dl>`;
 }
 
-// Returns the text and the kind of a member's badge.
-function roleBadge(member) {
-  if (member.state === "unreachable") return ["Unreachable", "danger"];
-  if (member.state === "not asked") return ["Not asked", "secondary"];
-  if (!member.has_leader) return ["No leader", "warning"];
-  if (member.leader) return ["Leader", "success"];
-  return [member.learner ? "Learner" : "Follower", "secondary"];
+// Returns the text and the kind of each of a member's badges.
+function roleBadges(member) {
+  const learner = member.learner ? [["Learner", "secondary"]] : [];
+  if (member.state === "unreachable") return [...learner, ["Unreachable", "danger"]];
+  if (member.state === "not asked") return [...learner, ["Not asked", "secondary"]];
+  if (!member.has_leader) return [...learner, ["No leader", "warning"]];
+  if (member.leader) return [["Leader", "success"]];
+  return member.learner ? learner : [["Follower", "secondary"]];
 }
 
 // Without the leader's answer, there is nothing to compare a member with.
@@ -74,23 +96,32 @@ const lagText = (lag) => (
   lag === null ? "Unknown" : `${number(lag)} ${lag === 1 ? "entry" : "entries"}`);
 
 function Member(member) {
-  const { name, id, url, version, lag, used, quota } = member;
-  const [role, kind] = roleBadge(member);
+  const { name, id, url, version, lag, problem } = member;
   return html`
     <tr>
       <td><div class="fw-semibold">${name || "Not started"}</div>
         <div class="small font-monospace text-body-secondary">${id}</div></td>
-      <td><${Badge} kind=${kind}>${role}<//></td>
-      <td>${url}<div class="small text-body-secondary">${member.why_not_asked}</div></td>
-      <td>${version}</td>
-      <td>${responds(member) && lagText(lag)}</td>
-      <td>${responds(member) && html`
-        <div class="small mb-1">${size(used)} used${quota > 0 && ` of ${size(quota)}`}
-          <span class="text-body-secondary">, ${size(member.size)} on disk</span></div>
-        ${quota > 0 && html`
-          <${Meter} label="Quota used" part=${used / quota}
-                    kind=${used / quota > NEARLY_FULL ? "danger" : "primary"} />`}`}</td>
+      <td>${roleBadges(member).map(([role, kind]) => html`
+        <${Badge} kind=${kind}>${role}<//>${" "}`)}</td>
+      <td>${url}</td>
+      ${responds(member) ? html`
+        <td>${version}</td>
+        <td>${lagText(lag)}</td>
+        <td><${Space} ...${member} /></td>` : html`
+        <td colspan="3" class="small text-wrap text-body-secondary">${problem}</td>`}
     </tr>`;
+}
+
+function Space({ used, size: fileSize, quota, quota_counts_file: countsFile }) {
+  const charged = countsFile ? fileSize : used;
+  const other = countsFile
+    ? `${size(used)} after a defragmentation` : `${size(fileSize)} on disk`;
+  return html`
+    <div class="small mb-1">${size(charged)} used${quota > 0 && ` of ${size(quota)}`}
+      <span class="text-body-secondary">, ${other}</span></div>
+    ${quota > 0 && html`
+      <${Meter} label="Quota used" part=${Math.min(charged / quota, 1)}
+                kind=${charged / quota > NEARLY_FULL ? "danger" : "primary"} />`}`;
 }
 
 function Chart({ title, points, series }) {

@@ -1,6 +1,6 @@
 // A folder: its entries, and the dialogs that export and delete it.
 import { html, useState } from "./vendor/libraries.js";
-import { readFile, session, useData, write } from "./api.js";
+import { readFile, session, useData } from "./api.js";
 import {
   Alert, Button, Dialog, Empty, Heading, Icon, Loaded, None, Stamp, Table, counted, download, size,
 } from "./parts.js";
@@ -112,15 +112,16 @@ function Delete({ path, status, draft, onClose }) {
   const folder = useData("delete_preview", { path, attempt }, { live: false });
   const { count, revision, unrestorable } = folder.data ?? {};
   const obstacle = undoObstacle(unrestorable, status.data?.alarms);
-  async function remove(message, closed) {
-    const { done } = await write("delete_folder", { path, counted_at: revision, message }, closed);
+  async function remove(send) {
+    const { done } = await send("delete_folder", { counted_at: revision });
     if (!done) setAttempt(attempt + 1);
     return done;
   }
   return html`
-    <${WriteDialog} title="Delete this folder?" kind="danger" noun="delete" write=${remove}
+    <${WriteDialog} title="Delete this folder?" kind="danger" onWrite=${remove}
+                    operation=${{ noun: "delete", path, folder: true }}
                     action=${count > 0 && `Delete ${counted(count, "key")}`}
-                    isRefused=${attempt > 0} isMoot=${count === 0} ...${{ path, draft, onClose }}
+                    isRefused=${attempt > 0} isMoot=${count === 0} ...${{ draft, onClose }}
                     onDone=${() => go("folder", { path: parentOf(path) })}>
       ${attempt > 0 && html`<${Alert}>Keys have changed meanwhile, so nothing was deleted.<//>`}
       <${Loaded} from=${folder}>${() => html`

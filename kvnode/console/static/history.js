@@ -1,11 +1,12 @@
 // The history of a key or a folder: its revisions, their diffs, rollbacks and reverts.
 import { html, useRef, useState } from "./vendor/libraries.js";
-import { session, useData, write } from "./api.js";
+import { session, useData } from "./api.js";
 import { Diff } from "./editor.js";
 import { Export } from "./folder.js";
 import { Review } from "./key.js";
 import { Alert, Badge, Button, Dialog, Empty, Heading, Loaded, Stamp, number } from "./parts.js";
 import { go, link } from "./routes.js";
+import { nameIn } from "./tree.js";
 import { TypeChange } from "./types.js";
 import { WriteDialog, useDraft } from "./writes.js";
 
@@ -38,8 +39,10 @@ export function History({ kind, path = "", from, to }) {
   }
   function content({ revision: now, revisions, more, compacted, partial, writable }) {
     if (partial) {
-      return html`<${Empty} icon="Lock" title="No history for this folder">
-        ${session.user} may not read all of it. Open one of its subfolders or keys.<//>`;
+      return html`
+        <${Empty} icon="Lock" title="The history of this folder can't be shown">
+          ${session.user} may not read all of it. Open one of its subfolders or keys.<//>
+        <${Deletions} path=${path} />`;
     }
     const note = compacted > 0 && `The history before revision ${compacted} has been compacted.`;
     // The selection moves only if the user moves it, or if a compaction has removed it.
@@ -99,6 +102,7 @@ export function History({ kind, path = "", from, to }) {
           ${known && html`
             <${RevisionHeading} stamp=${known.stamp} onRevert=${mayUndo && open(Revert, newer)} />`}
           ${difference()}
+          ${!isKey && writable === "some" && html`<${Deletions} path=${path} />`}
         </div>
       </div>`;
   }
@@ -126,6 +130,21 @@ const RevisionList = ({ revisions, more, view, path, isKey, selected, onMore }) 
       <button class="list-group-item list-group-item-action text-primary-emphasis"
               onClick=${onMore}>Show older revisions</button>`}
   </nav>`;
+
+// Leads a user who has only a part of a folder to the histories of what is no longer in it.
+function Deletions({ path }) {
+  return html`
+    <${Loaded} from=${useData("deletions", { path }, { live: false })}>${({ entries, more }) => (
+      entries.length > 0 && html`
+        <h2 class="h6 mt-4">Deletions in your part of this folder</h2>
+        <nav class="list-group" aria-label="Deletions">${entries.map((entry) => html`
+          <a class="list-group-item list-group-item-action" href=${link(
+            entry.folder ? "folder-history" : "key-history",
+            { path: entry.path, to: entry.revision })}>
+            <span class="name">${nameIn(path, entry)}</span>
+            <div class="small text-body-secondary">Revision ${entry.revision}</div></a>`)}</nav>
+        <p class="form-text">${more && "Older ones are left out."}</p>`)}<//>`;
+}
 
 const RevisionHeading = ({ stamp, onRevert }) => html`
   <div class="toolbar">
@@ -250,39 +269,42 @@ function RestoreKey({ path, revision, ...rest }) {
   const metadata = then && then.metadata !== (now?.metadata ?? "") ? then.metadata : undefined;
   return versions.data
     ? html`<${Review} ...${{ path, metadata }} stored=${now} value=${then?.value ?? null}
-                      type=${then?.type} ...${rest} />`
+                      type=${then?.type} restores=${revision} ...${rest} />`
     : html`<${Dialog} wide title="Roll back" ...${rest}><${Loaded} from=${versions} /><//>`;
 }
 
 const Rollback = ({ revision, ...rest }) => html`
   <${Undo} request="rollback" query=${{ to: revision }} restored=${revision} action="Roll back"
-           title="Roll back everything after revision ${revision}?" ...${rest} />`;
+           title="Roll back everything after revision ${revision}?" revision=${revision}
+           ...${rest} />`;
 
 const Revert = ({ revision, folder, ...rest }) => html`
   <${Undo} request="revert" query=${{ revision, folder }} restored=${revision - 1} action="Revert"
-           title="Revert only revision ${revision}?" ...${rest} />`;
+           title="Revert only revision ${revision}?" ...${{ revision, folder }} ...${rest} />`;
 
 // Previews a rollback or a revert, and writes exactly that. Keys get their values of `restored`.
-function Undo({ request, query, restored, action, title, path, draft, onDone, onClose }) {
+function Undo(
+  { request, query, revision, restored, action, title, path, folder, draft, onDone, onClose },
+) {
   // `refusal` is why the last attempt wrote nothing.
   const [{ attempt, refusal }, setState] = useState({ attempt: 0 });
   const [limit, onMore] = useLimit();
-  const fields = { ...query, path };
-  const preview = useData(`${request}_preview`, { ...fields, limit, attempt }, { live: false });
+  const preview = useData(
+    `${request}_preview`, { ...query, path, limit, attempt }, { live: false });
   const maySplit = Boolean(preview.data?.too_large || refusal?.too_large);
-  async function apply(message, closed) {
-    const result = await write(request, {
-      ...fields, previewed: preview.data.digest, message, may_split: maySplit,
-    }, closed);
+  async function apply(send) {
+    const result = await send(
+      request, { ...query, previewed: preview.data.digest, may_split: maySplit });
     if (!result.done) setState({ attempt: attempt + 1, refusal: result });
     return result.done;
   }
   const label = maySplit ? `${action} in several revisions` : action;
   return html`
-    <${WriteDialog} wide kind="danger" noun=${request} write=${apply}
+    <${WriteDialog} wide kind="danger" onWrite=${apply}
+                    operation=${{ noun: request, path, folder, revision }}
                     action=${preview.data?.keys?.length > 0 && label}
                     isRefused=${Boolean(refusal)} isMoot=${preview.data?.keys?.length === 0}
-                    ...${{ path, title, draft, onDone, onClose }}>
+                    ...${{ title, draft, onDone, onClose }}>
       ${refusal && html`<${Alert}>${refusal.too_large
         ? "The store has refused so large a revision, so nothing was written."
         : "Keys or leases have changed, so nothing was written. This preview is new."}<//>`}
@@ -292,6 +314,10 @@ function Undo({ request, query, restored, action, title, path, draft, onDone, on
           ${conflicts.map((line) => html`<div>${line}</div>`)}<//>` : html`
         <p>This makes these changes to <strong class="name">${path || "the whole store"}</strong>
           ${!maySplit && " in one new revision"}. No other key is touched.</p>
+        ${folder && html`<p class="form-text">
+          The console knows no environment's exclusions, so this includes keys that${" "}
+          <code>.kvnode.yml</code> excludes. To leave those alone, run${" "}
+          <code>kvnode ${request} --env NAME</code> instead.</p>`}
         ${maySplit && html`<${Alert}>
           Unless the store accepts so much in one revision, they are written in several.${" "}
           Until the last one, other clients see only some of the changes.<//>`}

@@ -1,6 +1,6 @@
 // A key: its value, its editor, and the review that comes before every write.
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/libraries.js";
-import { post, read, session, useData, write } from "./api.js";
+import { post, read, session, useData } from "./api.js";
 import { Code, Diff, Editor, Formats } from "./editor.js";
 import { indented, isJson } from "./json.js";
 import { Alert, Button, Empty, Heading, Loaded, Stamp, download, size } from "./parts.js";
@@ -121,7 +121,7 @@ function Form({ path: firstPath, stored }) {
       const expected = formatToCheck(path, format, stored?.value, value);
       const { key: current } = await read("key", { path });
       const checked = await post(
-        "check", { path, value, format: expected, metadata: current?.metadata });
+        "check", { path, value, format: expected, metadata: current?.metadata, is_new: !current });
       setReview({ ...checked, value, expected, current });
     });
   }
@@ -158,6 +158,9 @@ function Form({ path: firstPath, stored }) {
       <${Review} path=${review.path} stored=${review.current} opened=${stored} value=${review.value}
                  type=${review.type} isNew=${!stored} draft=${draft}
                  onDone=${done} onClose=${() => setReview(null)}>
+        ${review.clash && html`
+          <${Alert}><strong class="name">${review.clash}</strong> would be both a key and a folder.
+            ${" "}The folders above it could then not be exported as YAML or JSON.<//>`}
         ${review.problems.length > 0 && html`
           <${Alert}><strong>The new value is not valid ${FORMATS[review.expected]}.</strong>
             ${review.problems.map((problem) => html`<div>${problem}</div>`)}<//>`}
@@ -166,7 +169,7 @@ function Form({ path: firstPath, stored }) {
 
 // Returns the title of a review, and the label of its button.
 function reviewTexts({ isSame, exists, conflict, deletes }) {
-  if (isSame) return ["Nothing was changed"];
+  if (isSame) return [conflict || exists ? "Nothing was changed" : "There is nothing to change"];
   if (exists) return ["This key already exists", "Replace with mine"];
   if (conflict) {
     return ["This key has changed meanwhile", deletes ? "Delete anyway" : "Replace with mine"];
@@ -192,10 +195,10 @@ function typeWarning(earlier, now) {
 // Shows a write as a diff, and makes it only if the key is still as the diff shows it.
 // `stored` is null if the key does not exist. `value` is null to delete it, and `type` is its type.
 // `isNew` says that the user means to create the key. Without `metadata`, the key keeps its own.
-// `opened` is the key as it was when editing began.
+// `opened` is the key as it was when editing began. A rollback `restores` a revision.
 export function Review({
   path, stored: firstStored, opened = firstStored, value, type: firstType, metadata, isNew, draft,
-  onDone, onClose, children,
+  restores, onDone, onClose, children,
 }) {
   const [{ stored, type, conflict }, setState] = useState(
     { stored: firstStored, type: firstType, conflict: firstStored?.modified !== opened?.modified });
@@ -207,23 +210,22 @@ export function Review({
   const lease = !isSame && leaseWarning(earlierLease, stored?.lease, deletes);
   const lostType = conflict && mine && metadata === undefined
     && typeWarning(opened ?? firstStored, stored);
-  async function save(message, closed) {
-    const fields = { path, value, metadata, seen: stored?.modified ?? 0, message };
-    const result = await write("save", fields, closed);
+  const noun = restores ? "rollback" : (deletes ? "delete" : "save");
+  async function save(send) {
+    const result = await send("save", { value, metadata, seen: stored?.modified ?? 0 });
     if (!result.done) setState({ stored: result.key, type: result.type, conflict: true });
     return result.done;
   }
   const [title, action] = reviewTexts({ isSame, exists, conflict, deletes });
   const stamp = stored?.stamp && html`<${Stamp} stamp=${stored.stamp} />${stored.stamp.message}`;
-  // Another client may have stored the same value. Its message tells that, if there is a stamp.
-  const mayBeMine = !stored?.stamp || draft.inDoubt.includes(stored.exact_message);
   const lacksMessage = conflict && draft.message && draft.message !== stored?.exact_message;
   // After a conflict it is a new dialog. So a second Enter can't overwrite anything.
   return html`
-    <${WriteDialog} key=${conflict && (stored?.modified ?? 0)} wide write=${save}
-                    noun=${deletes ? "delete" : "save"} isRefused=${conflict}
-                    isMoot=${isSame && mayBeMine}
-                    ...${{ path, title, action, draft, onDone, onClose }}
+    <${WriteDialog} key=${conflict && (stored?.modified ?? 0)} wide onWrite=${save}
+                    operation=${{ noun, path, folder: false, revision: restores }}
+                    isRefused=${conflict}
+                    isMoot=${isSame && Boolean(conflict || exists || restores)}
+                    ...${{ title, action, draft, onDone, onClose }}
                     kind=${conflict || exists || deletes ? "danger" : "primary"}>
       ${isSame && html`
         <${Alert} kind="info">

@@ -50,6 +50,10 @@ export const Badge = ({ kind = "secondary", children }) => html`
 export const Alert = ({ kind = "warning", children }) => html`
   <div class="alert alert-${kind} py-2" role="alert">${children}</div>`;
 
+export const Banner = ({ kind, title, children }) => html`
+  <div class="alert alert-${kind} text-wrap rounded-0 border-0 m-0 py-2" role="alert">
+    <strong>${title}</strong> ${children}</div>`;
+
 export const KeyLink = ({ path }) => html`
   <a class="name" href=${link("key", { path })}>${path}</a>`;
 
@@ -119,7 +123,8 @@ export function Heading({ kind, path, tab, children }) {
 }
 
 // A modal question. `onConfirm` may be slow or fail. Without an `action`, it can only be closed.
-// `footer` stands beside the buttons. `onConfirm` gets a signal that closing aborts.
+// `footer` stands beside the buttons, and Enter in one of its fields confirms.
+// `onConfirm` gets a signal that closing aborts.
 export function Dialog(
   { title, action, kind = "primary", wide, footer, onConfirm, onClose, children },
 ) {
@@ -139,13 +144,18 @@ export function Dialog(
     setState({ busy: true });
     setState(await onConfirm(closed.signal).then(() => ({}), (error) => ({ error })));
   }
+  function confirmOnEnter(event) {
+    if (event.key !== "Enter" || event.isComposing || !event.target.matches("input")) return;
+    event.preventDefault();
+    if (!event.repeat) confirm(event);
+  }
   return html`
     <dialog ref=${dialog} class="card shadow ${wide && "wide"}" aria-label=${title}
             onCancel=${onClose}>
       <h2 class="card-header h6 py-3">${title}</h2>
       <div class="card-body">${children}</div>
       ${error && html`<${Alert} kind="danger">${error.message}<//>`}
-      <div class="card-footer toolbar justify-content-end m-0">
+      <div class="card-footer toolbar justify-content-end m-0" onKeyDown=${confirmOnEnter}>
         ${footer}
         <${Button} onClick=${onClose} autofocus>Cancel<//>
         ${action && html`<${Button} kind=${kind} aria-disabled=${busy} onClick=${confirm}>

@@ -74,7 +74,7 @@ def test_a_learner(page: Page, tmp_path: Path, store_kind: str) -> None:
             visit(page, console, "cluster")
             row = page.get_by_role("row", name="standby")
             expect(row).to_contain_text(re.compile("Learner.*0 entries"))
-            expect(tile(page, "Members")).to_have_text("2 of 2 up")
+            expect(tile(page, "Members")).to_have_text("1 of 1 voter up 1 of 1 learner up")
             expect(page.get_by_role("alert")).to_have_count(0)
 
 

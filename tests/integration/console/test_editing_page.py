@@ -146,6 +146,40 @@ def test_another_client_has_stored_the_same(page: Page, console: Console, store:
     assert store.get("k").mod_revision == theirs
 
 
+def test_a_new_key_with_the_name_of_a_folder(page: Page, console: Console, store: Client) -> None:
+    dialog, name = page.get_by_role("dialog"), page.get_by_label("Key", exact=True)
+    store.put("/shop/db/host", "h")
+    visit(page, console, "new", path="/shop/")
+    for folder in ("/shop/", "/shop/new/", r"/shop/new\x2f"):
+        name.fill(folder)
+        name.press("Enter")
+        spelled = folder.replace(r"\x2f", "/")
+        expect(page.get_by_role("alert")).to_contain_text(f"{spelled} is the name of a folder")
+    screenshot(page, "folder-name")
+    for key, clash in (("/shop/db", "/shop/db"), ("/shop/db/host/ip", "/shop/db/host")):
+        name.fill(key)
+        name.press("Enter")
+        expect(dialog).to_contain_text(f"{clash} would be both a key and a folder")
+        click(dialog, "Cancel")
+    name.fill("/shop/db/hostname")
+    name.press("Enter")
+    expect(dialog.get_by_label("Message")).to_be_visible()
+    expect(dialog.get_by_role("alert")).to_have_count(0)
+    dialog.get_by_label("Message").press("Enter")
+    expect(dialog).to_have_count(0)
+    assert store.range("/shop/", prefix=True).count == 2
+
+
+def test_a_key_with_the_name_of_a_folder_can_be_edited(
+    page: Page, console: Console, store: Client
+) -> None:
+    store.put("/shop/", "old")
+    edit(page, console, "/shop/")
+    type_value(page, "new")
+    save(page)
+    assert store.get("/shop/").value == b"new"
+
+
 def test_a_new_key_with_an_existing_name(page: Page, console: Console, store: Client) -> None:
     dialog = page.get_by_role("dialog")
     store.put("k", "theirs")

@@ -95,7 +95,7 @@ def test_the_write_of_another_client_is_not_taken_for_ours(
     expect(dialog).not_to_contain_text("went through")
 
 
-@pytest.mark.parametrize(
+each_other_write = pytest.mark.parametrize(
     ("view", "path", "opens", "request_name", "confirms"),
     [
         ("key", "a/k", "Delete", "save", "Delete"),
@@ -105,6 +105,9 @@ def test_the_write_of_another_client_is_not_taken_for_ours(
         ("key-history", "a/k", "Roll back all", "save", "Save"),
     ],
 )
+
+
+@each_other_write
 def test_other_writes_after_a_lost_response(
     page: Page,
     console: Console,
@@ -128,6 +131,76 @@ def test_other_writes_after_a_lost_response(
     click(dialog, "Done")
     expect(dialog).to_have_count(0)
     assert store.range("a/k").revision == last + 1
+
+
+@each_other_write
+def test_a_doubt_outlasts_failures_and_a_colleagues_change(
+    page: Page,
+    console: Console,
+    store: Client,
+    view: str,
+    path: str,
+    opens: str,
+    request_name: str,
+    confirms: str,
+) -> None:
+    dialog = page.get_by_role("dialog")
+    notice = page.locator("body > .alert", has_text=UNKNOWN)
+    store.put("a/k", "1")
+    store.put("a/k", "2")
+    visit(page, console, view, path=path)
+    page.get_by_role("button", name=opens).click()
+    lose(page, request_name, "request")
+    click(dialog, confirms)
+    expect(dialog).to_contain_text(UNKNOWN)
+
+    held: list[Route] = []
+    page.route(re.compile(rf"/api/{request_name}\?"), lambda route: held.append(route), times=1)
+    click(dialog, confirms)
+    click(dialog, "Cancel")
+    expect(page.get_by_text("The write may still happen.")).to_be_visible()
+    held[0].fulfill(status=503, body="No member responds.")
+    expect(page.get_by_text("The attempt that you cancelled has failed.")).to_be_visible()
+    expect(notice).to_be_visible()
+    page.reload()
+    expect(notice).to_be_visible()
+
+    page.get_by_role("button", name=opens).click()
+    expect(dialog.get_by_role("button", name=confirms, exact=True)).to_be_visible()
+    if confirms.startswith("Delete"):
+        store.delete("a/k")
+    else:
+        store.put("a/k", "1")
+    click(dialog, confirms)
+    expect(dialog).to_contain_text("An earlier attempt may have been written.")
+    expect(dialog.locator(".loading")).to_have_count(0)
+    expect(dialog).not_to_contain_text("went through")
+    expect(notice).to_be_visible()
+    screenshot(page, f"colleague-{view}-{request_name}")
+
+
+def test_a_doubt_ends_only_with_its_own_operation(
+    page: Page, console: Console, store: Client
+) -> None:
+    dialog = page.get_by_role("dialog")
+    notice = page.locator("body > .alert", has_text=UNKNOWN)
+    first, second = store.put("a/1").revision, store.put("a/2").revision
+
+    def open_revert(revision: int) -> None:
+        visit(page, console, "folder-history", path="a/", to=revision)
+        expect(page.get_by_role("button", name=f"Export {revision}")).to_be_visible()
+        click(page, "Revert only this change")
+
+    open_revert(first)
+    lose(page, "revert", "request")
+    click(dialog, "Revert")
+    expect(dialog).to_contain_text(UNKNOWN)
+    click(dialog, "Cancel")
+    for revision, doubts in ((second, 1), (first, 0)):
+        open_revert(revision)
+        click(dialog, "Revert")
+        expect(dialog).to_have_count(0)
+        expect(notice).to_have_count(doubts)
 
 
 def test_cancel_keeps_the_message(page: Page, console: Console, store: Client) -> None:

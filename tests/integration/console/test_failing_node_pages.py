@@ -81,6 +81,39 @@ def test_a_write_that_times_out(page: Page, url: str, store: Client, node: Node)
             expect(value(page)).to_have_text("sent")
 
 
+def test_a_failure_after_a_timeout(page: Page, url: str, store: Client, node: Node) -> None:
+    dialog, body = page.get_by_role("dialog"), page.locator("body")
+    unknown = "The write may have happened, or still may."
+    with Console(url, "--command-timeout=3s") as console:
+        review(page, console, store)
+        with paused(node, "consensus"):
+            click(dialog, "Save")
+            expect(dialog).to_contain_text(unknown)
+        wait_until(lambda: store.get("k").value == b"sent", "the first save")
+        node.stop()
+        try:
+            expect(badge(page)).to_have_text("Disconnected")
+            click(dialog, "Save")
+            expect(dialog).to_contain_text("An earlier attempt may have been written")
+            expect(body).not_to_contain_text("nothing was changed")
+            screenshot(page, "failure-after-doubt")
+            click(dialog, "Save")
+            click(dialog, "Cancel")
+            expect(body).to_contain_text("The attempt that you cancelled has failed.")
+            expect(body).to_contain_text(unknown)
+            expect(body).not_to_contain_text("nothing was changed")
+            screenshot(page, "cancelled-after-doubt")
+        finally:
+            node.start()
+        expect(badge(page)).to_have_text("Live")
+        click(page, "Review and save")
+        expect(dialog).to_contain_text("The last change:")  # without a message, nothing proves more
+        screenshot(page, "already-stored")
+        click(dialog, "Done")
+        expect(page.get_by_role("link", name="Edit", exact=True)).to_be_visible()
+        expect(page.get_by_role("alert")).to_have_count(0)
+
+
 def test_a_cancelled_delete_of_a_folder(
     page: Page, console: Console, store: Client, node: Node
 ) -> None:

@@ -27,6 +27,12 @@ def users(url: str) -> Iterator[Client]:
         for folder in ("/big/", "/locks/"):
             client.role_grant_permission("alice", "READ", folder, prefix=True)
         client.role_grant_permission("alice", "READWRITE", "/own/", prefix=True)
+        client.user_add("paul", "pw")
+        client.role_add("pay")
+        client.user_grant_role("paul", "pay")
+        for prefix in ("/svc/pay-", "/web/pay-"):
+            client.role_grant_permission("pay", "READWRITE", prefix, prefix=True)
+        client.role_grant_permission("pay", "READ", "/web/", prefix=True)
         client.auth_enable()
     with Client(url, WAIT_SECONDS, user="root", password="pw") as root:
         yield root
@@ -77,6 +83,17 @@ def test_a_lease_with_a_key_that_she_may_not_read(page: Page, alice: Console, ro
     visit(page, alice, "leases", id=f"{lease:x}")
     expect(main).to_contain_text("This lease has ended")
     root.compact(root.delete("/big/", prefix=True).revision)
+
+
+def test_a_lock_that_she_may_not_see(page: Page, alice: Console, root: Client) -> None:
+    main, lease = page.get_by_role("main"), root.grant(600).id
+    visit(page, alice, "locks")
+    expect(main).to_contain_text(INCOMPLETE)
+    root.put(f"/elsewhere/job/{lease:x}", lease=lease)
+    for view in ("leases", "locks"):
+        visit(page, alice, view)
+        expect(main.get_by_role("alert")).to_contain_text("Keys that alice may not read")
+        expect(main).not_to_contain_text(re.compile("No lock is held|No leases"))
 
 
 def test_more_leases_than_are_searched(page: Page, console: Console, root: Client) -> None:
@@ -212,3 +229,26 @@ def test_she_finds_the_history_of_a_deleted_folder(
     click(page, "Revert")
     expect(page.get_by_role("dialog")).to_have_count(0)
     assert root.get("/own/k").value == b"v"
+
+
+@pytest.mark.parametrize("parent", ["/svc/", "/web/"], ids=["unreadable", "readable"])
+def test_a_grant_is_the_start_of_a_name(page: Page, url: str, root: Client, parent: str) -> None:
+    root.compact(root.put("other").revision)
+    for name in ("pay-api/k", "pay-key", "pay-kept/k", "shop/k"):
+        root.put(parent + name, "v")
+    root.delete(f"{parent}pay-key")
+    root.delete(f"{parent}shop/k")
+    with Console(url, "--user=paul:pw") as console:
+        visit(page, console, path=f"{parent}pay-api/")
+        click(page, "Delete folder")
+        click(page, "Delete 1 key")
+        expect(page.get_by_role("table").get_by_role("link")).to_have_text(["pay-kept/"])
+        click(page, "History", "link")
+        deletions = page.get_by_role("navigation", name="Deletions").locator(".name")
+        expect(deletions).to_have_text(["pay-api/", "pay-key"])
+        screenshot(page, f"deletions-{parent.strip('/')}")
+        deletions.first.click()
+        click(page, "Revert only this change")
+        click(page, "Revert")
+        expect(page.get_by_role("alert")).to_contain_text("The revert is done.")
+    assert root.get(f"{parent}pay-api/k").value == b"v"

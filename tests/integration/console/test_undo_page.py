@@ -101,6 +101,25 @@ def test_a_revert_in_a_keys_history(page: Page, console: Console, store: Client)
     assert [store.get(key).value for key in keys] == [b"old", b"new", b"new"]
 
 
+@pytest.mark.parametrize("view", ["folder-history", "key-history"])
+@pytest.mark.parametrize(("opens", "noun"), [("Roll back all", "rollback"), ("Revert", "revert")])
+def test_an_undo_is_confirmed(
+    page: Page, console: Console, store: Client, view: str, opens: str, noun: str
+) -> None:
+    dialog, is_folder = page.get_by_role("dialog"), view == "folder-history"
+    store.put("a/k", "1")
+    store.put("a/k", "2")
+    visit(page, console, view, path="a/" if is_folder else "a/k")
+    page.get_by_role("button", name=opens).click()
+    expect(sides(dialog)).to_have_text(["2", "1"])
+    expect(dialog.get_by_text(f"kvnode {noun} --env NAME")).to_have_count(int(is_folder))
+    screenshot(page, f"{noun}-preview-{view}")
+    dialog.get_by_label("Message").press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text(f"The {noun} is done.")
+    screenshot(page, f"{noun}-done")
+    assert store.get("a/k").value == b"1"
+
+
 def test_the_selection_stays_until_a_compaction(
     page: Page, console: Console, store: Client
 ) -> None:

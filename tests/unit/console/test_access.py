@@ -11,6 +11,7 @@ from kvnode.console.access import Access
 GRANTS = [
     KeySpan(*prefix_range(b"/app")),
     KeySpan.of_key(b"/one/key"),
+    KeySpan(*prefix_range(b"/svc/pay-")),
     KeySpan(*prefix_range(b"/team/a/")),
     KeySpan(b"z", b"\0"),
 ]
@@ -20,7 +21,8 @@ GRANTS = [
     ("grants", "folder", "listed"),
     [
         (GRANTS, b"", [b"/"]),
-        (GRANTS, b"/", [b"/app/", b"/one/", b"/team/"]),
+        (GRANTS, b"/", [b"/app/", b"/one/", b"/svc/", b"/team/"]),
+        (GRANTS, b"/svc/", []),
         (GRANTS, b"/team/", [b"/team/a/"]),
         (GRANTS, b"/team/a/", []),
         (GRANTS, b"/app/", []),
