@@ -17,10 +17,11 @@ Invariants:
 
 import time
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from copy import deepcopy
+from functools import cache, partial
 from threading import Lock
 
 from kvnode.base import limits
@@ -45,6 +46,8 @@ from kvnode.pipeline.keys import Exclusions, common_folder
 from kvnode.pipeline.planning.comparison import Comparison, existence_guards
 from kvnode.pipeline.planning.lost_writes import find_write
 from kvnode.pipeline.planning.undo_digest import UndoDigest
+from kvnode.pipeline.prefix_counts import maybe_count
+from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.spool import Spool
 
@@ -74,6 +77,23 @@ def check_atomic_source(records: Spool[Record], stored_count: int) -> None:
     if not stored_count:
         size = sum(len(record.key) + len(record.value) for record in records)
     _check_limits(count, size, "it adds at least")
+
+
+def atomic_row_check(client: Client | RecordedPast, prefix: bytes) -> Callable[[int], None]:
+    """Like `check_atomic_source`, before the rows are read. Each of them must become a key.
+
+    The returned function gets the number of rows that each file declares.
+    """
+    count_stored = cache(partial(maybe_count, client, prefix))
+    row_count = 0
+
+    def check(file_rows: int) -> None:
+        nonlocal row_count
+        row_count += file_rows
+        if row_count > limits.PUBLISH_CHANGES_MAX and (stored := count_stored()) is not None:
+            _check_limits(row_count - stored, 0, "it adds at least")
+
+    return check
 
 
 def _check_limits(count: int, size: int, verb: str) -> None:

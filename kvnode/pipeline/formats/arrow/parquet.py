@@ -4,7 +4,8 @@ pyarrow is not trusted to notice a corrupt file. It takes a page that it can't u
 its column, so the rows are counted.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 
 import pyarrow as pa
@@ -26,8 +27,6 @@ _MEASURED_ROWS = 32
 """Rows of an unknown size are read this many at a time. That adds 0.25 s for a million."""
 _BATCH_BYTES = 4 * SLICE_BYTES
 
-_READ_ERRORS = pa.ArrowException, OSError, ValueError, TypeError, LookupError, OverflowError
-"""The last four are for what pandas has added."""
 _CORRUPT = (
     "this is no complete Parquet file, it is corrupt, or pyarrow can't read its values; "
     "write or copy it again"
@@ -51,8 +50,11 @@ def read(
     partition: Partition,
     allowance: Allowance,
     is_part: bool,
+    check_row_count: Callable[[int], None] | None = None,
 ) -> Iterator[RowBlock | FormatError]:
     """Reads a file that is given as its blocks. `is_part` says that it was found in a directory.
+
+    check_row_count: gets the footer's number of rows before any is read. Its errors pass.
 
     Errors: FormatError, also without a template. OSError if the temporary folder is full.
     """
@@ -61,20 +63,19 @@ def read(
         for block in blocks:
             copy.write(block)
         allowance.add_input((_COMPRESSION_FACTOR - 1) * copy.tell(), _TOO_LARGE)
-        try:
+        with _format_errors():
             file = _open(copy)
             if template is None:
                 fields = describe_fields([*dict.fromkeys([*file.schema_arrow.names, *partition])])
                 raise FormatError(0, f"Parquet needs --key-template; {fields}")
             schema = checked_schema(file, template)
             _check_footer(file, allowance.bytes_max)
+        if check_row_count:
+            check_row_count(file.metadata.num_rows)
+        with _format_errors():
             batches = _Columns(copy, file, template, allowance.bytes_max).batches()
             file_rows = None if is_part else file.metadata.num_rows
             yield from read_batches(schema, batches, template, partition, file_rows)
-        except MemoryError:
-            raise
-        except _READ_ERRORS as error:
-            raise FormatError(0, _reason_of(error)) from None
 
 
 def _open(copy: TemporaryFile, **options: object) -> ParquetFile:
@@ -83,11 +84,20 @@ def _open(copy: TemporaryFile, **options: object) -> ParquetFile:
     )
 
 
-def _reason_of(error: Exception) -> str:
-    """pyarrow's own message may quote a value."""
-    if isinstance(error, pa.ArrowNotImplementedError) or "Logical type Undefined" in str(error):
-        return _UNKNOWN_TYPE
-    return _ENCRYPTED if "decrypt" in str(error) else _CORRUPT
+@contextmanager
+def _format_errors() -> Iterator[None]:
+    """Replaces the errors of pyarrow, whose messages may quote a value."""
+    try:
+        yield
+    except MemoryError:
+        raise
+    except pa.ArrowNotImplementedError:
+        raise FormatError(0, _UNKNOWN_TYPE) from None
+    # The last four are for what pandas has added.
+    except (pa.ArrowException, OSError, ValueError, TypeError, LookupError, OverflowError) as error:
+        if "Logical type Undefined" in str(error):
+            raise FormatError(0, _UNKNOWN_TYPE) from None
+        raise FormatError(0, _ENCRYPTED if "decrypt" in str(error) else _CORRUPT) from None
 
 
 def _check_footer(file: ParquetFile, bytes_max: int) -> None:
