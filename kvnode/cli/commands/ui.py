@@ -7,6 +7,7 @@ from copy import copy
 from functools import partial
 
 from kvnode.base.errors import UnavailableError
+from kvnode.base.system.interrupts import interrupt
 from kvnode.cli import global_flags
 from kvnode.cli.fault import hint_for
 from kvnode.cli.flags import Args, number, switch
@@ -38,7 +39,7 @@ def ui(args: Args) -> None:
 
     credentials = global_flags.credentials(args)
     connect = partial(global_flags.connect, timeout=_CALL_SECONDS, name=CONSOLE_NAME)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, interrupt)
     with ExitStack() as stack:
         listener = stack.enter_context(server.listen(args.port))
         user = global_flags.acting_user(args)
