@@ -230,7 +230,7 @@ class Console:
                 arguments = await _arguments(request, signature)
                 if needs_quorum:
                     await run_in_threadpool(self._access.require_quorum)
-                call: _Method = partial(method, **arguments)
+                call: Callable[[], Any] = partial(method, **arguments)
                 if writes:
                     attempt = request.query_params.get("attempt", "")
                     call = partial(self._attempts.run, attempt, arguments.get("message", ""), call)
