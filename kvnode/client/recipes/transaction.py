@@ -5,8 +5,9 @@ are buffered until the commit: one etcd transaction that executes them if no key
 changed. Otherwise the function runs again.
 
 Of the attempts that overlap, only one succeeds. If all others started again at once, N transactions
-would take N * N / 2 attempts. So each pauses for a random time that doubles with its conflicts. No
-lock is held while the function runs, because the function may start another transaction.
+would take N * N / 2 attempts. So each pauses for a random time, in proportion to the time that it
+has taken so far. That exponential backoff fits both a fast network and a slow function. No lock is
+held while the function runs, because the function may start another transaction.
 """
 
 from __future__ import annotations
@@ -17,7 +18,6 @@ from math import inf
 from time import monotonic
 from typing import Any, SupportsInt
 
-from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import AppliedError, LockLostError, RequestError, UnavailableError
 from kvnode.base.system.clock import random_fraction
@@ -30,6 +30,11 @@ from kvnode.client.operations.single_write import Guard
 from kvnode.client.resource import ClientPart
 from kvnode.client.results import KeyValue
 
+FIRST_PAUSE_FACTOR = 4.0
+LAST_PAUSE_FACTOR = 0.25
+"""The longest pause is the time so far, multiplied by a factor that falls with each conflict.
+Large first pauses spread a burst. With a constant factor of 1, the key was idle while the last
+transactions slept, and bench/transactions.py took twice as long as with 0.4."""
 PAUSE_SECONDS_MAX = 2.0
 
 
@@ -50,10 +55,10 @@ class Attempts:
         self.guard = guard
         self.guard_conditions = [] if guard is None else [guard.condition]
         self._timeout = timeout
-        self._deadline = inf if timeout is None else monotonic() + timeout
+        self._started = monotonic()
+        self._deadline = self._started + (inf if timeout is None else timeout)
         self._conflicts = 0
         self._last_seconds = 0.0  # that the last attempt took
-        self._shortest_seconds = inf
 
     @contextmanager
     def attempt(self) -> Iterator[None]:
@@ -66,7 +71,6 @@ class Attempts:
                 raise
             self._conflicts += 1
             self._last_seconds = monotonic() - started
-            self._shortest_seconds = min(self._shortest_seconds, self._last_seconds)
 
     def next_pause(self) -> float:
         """Returns the seconds to wait after a conflict. Errors: UnavailableError."""
@@ -74,9 +78,9 @@ class Attempts:
         spare_seconds = self._deadline - monotonic() - 2 * self._last_seconds
         if spare_seconds <= 0:
             raise self._timeout_error()
-        # Attempts collide for as long as they take, so their duration is the unit of the pause.
-        backoff = Backoff(self._shortest_seconds, PAUSE_SECONDS_MAX)
-        return min(backoff.pause(self._conflicts - 1, random_fraction()), spare_seconds)
+        factor = max(FIRST_PAUSE_FACTOR / self._conflicts, LAST_PAUSE_FACTOR)
+        longest = min(factor * (monotonic() - self._started), PAUSE_SECONDS_MAX, spare_seconds)
+        return longest * random_fraction()
 
     def request_timeout(self, default: float | None) -> float | None:
         """Returns the seconds that the next request may take. Errors: UnavailableError."""

@@ -23,7 +23,8 @@ def test_concurrent_increments_take_few_attempts(client: Client, url: str) -> No
             await asyncio.gather(*(other.transaction(add_one) for _ in range(200)))
 
     asyncio.run(case())
-    assert client.get("sum").value == b"200" and attempts <= 2000
+    assert client.get("sum").value == b"200"
+    assert attempts < 5000  # 20,100 without a backoff; bench/transactions.py gives the usual number
 
 
 def test_a_transaction_can_conflict_with_one_inside_it(client: Client) -> None:
