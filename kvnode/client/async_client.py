@@ -356,12 +356,12 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
 
         attempts = Attempts(guard, timeout)
         while True:
+            transaction = self._new_transaction(attempts)
             with attempts.attempt():
-                transaction = self._new_transaction(attempts)
                 result = await function(transaction)
                 await transaction._commit()
                 return result
-            await asyncio.sleep(attempts.next_pause())
+            await transaction._pause()
 
     def _new_transaction(self, attempts: Attempts) -> AsyncTransaction:
         from kvnode.client.recipes.transaction import AsyncTransaction

@@ -302,3 +302,6 @@ class Transaction(_Wrapper[AsyncTransaction]):
 
     def _commit(self) -> None:
         self._run(self._inner._commit)
+
+    def _pause(self) -> None:
+        self._run(self._inner._pause)

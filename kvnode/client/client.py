@@ -9,7 +9,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import (
     AsyncIterator,
     Callable,
@@ -265,12 +264,12 @@ class Client:
         attempts = Attempts(guard, timeout)
         create = partial(self._async._new_transaction, attempts)
         while True:
+            transaction = Transaction(self._background, create)
             with attempts.attempt():
-                transaction = Transaction(self._background, create)
                 result = function(transaction)
                 transaction._commit()
                 return result
-            time.sleep(attempts.next_pause())
+            transaction._pause()
 
     @same_help(AsyncClient.put_batch)
     def put_batch(

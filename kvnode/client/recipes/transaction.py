@@ -8,15 +8,20 @@ Of the attempts that overlap, only one succeeds. If all others started again at 
 would take N * N / 2 attempts. So each pauses for a random time, in proportion to the time that it
 has taken so far. That exponential backoff fits both a fast network and a slow function. No lock is
 held while the function runs, because the function may start another transaction.
+
+A key would be idle while all its transactions sleep. So each commit ends the oldest pause on its
+client, which costs at most one more attempt for each commit.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 from math import inf
 from time import monotonic
 from typing import Any, SupportsInt
+from weakref import WeakKeyDictionary
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import AppliedError, LockLostError, RequestError, UnavailableError
@@ -33,9 +38,11 @@ from kvnode.client.results import KeyValue
 FIRST_PAUSE_FACTOR = 4.0
 LAST_PAUSE_FACTOR = 0.25
 """The longest pause is the time so far, multiplied by a factor that falls with each conflict.
-Large first pauses spread a burst. With a constant factor of 1, the key was idle while the last
-transactions slept, and bench/transactions.py took twice as long as with 0.4."""
+Large first pauses spread a burst, and small later ones let its last transactions end soon."""
 PAUSE_SECONDS_MAX = 2.0
+
+_pauses: WeakKeyDictionary[Link, dict[asyncio.Future[None], None]] = WeakKeyDictionary()
+"""The futures that end the pauses on each link, from the oldest."""
 
 
 class Conflict(Exception):
@@ -151,6 +158,7 @@ class AsyncTransaction(ClientPart):
         """Executes the writes. Errors: Conflict if a key that was read has changed."""
         self._attempts.check_guard()
         if self._written and await self._write():
+            self._end_oldest_pause()
             return
         await self._confirm_guard()
         if self._written:
@@ -180,6 +188,22 @@ class AsyncTransaction(ClientPart):
             found = await self._request(Kind.RANGE, range_request(key))
             if not found.kvs or found.kvs[0].create_revision != revision:
                 raise LockLostError(guard.name)
+
+    async def _pause(self) -> None:
+        """Waits after a conflict. Errors: UnavailableError if no time is left."""
+        pauses = _pauses.setdefault(self._link, {})
+        ended = self._link.loop.create_future()
+        pauses[ended] = None
+        try:
+            await asyncio.wait([ended], timeout=self._attempts.next_pause())
+        finally:
+            pauses.pop(ended, None)
+
+    def _end_oldest_pause(self) -> None:
+        if pauses := _pauses.get(self._link):
+            oldest = next(iter(pauses))
+            del pauses[oldest]
+            oldest.set_result(None)
 
     async def _request(self, kind: Kind, body: bytes) -> Any:
         return await self._link.request(kind, body, self._attempts.request_timeout(self._timeout))

@@ -27,6 +27,29 @@ def test_concurrent_increments_take_few_attempts(client: Client, url: str) -> No
     assert attempts < 5000  # 20,100 without a backoff; bench/transactions.py gives the usual number
 
 
+def test_a_commit_ends_a_pause(client: Client, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def add_one(txn) -> None:
+        txn.put("sum", str(int(await txn.get("sum") or 0) + 1))
+
+    async def case() -> None:
+        paused = asyncio.Event()
+        monkeypatch.setattr(transaction.Attempts, "next_pause", lambda _: paused.set() or 3600)
+
+        async def loses_once(txn) -> None:
+            await add_one(txn)
+            if not paused.is_set():
+                await other.put("sum", "10")
+
+        async with AsyncClient(url, timeout=60) as other, asyncio.timeout(60):
+            loser = asyncio.ensure_future(other.transaction(loses_once))
+            await paused.wait()
+            await other.transaction(add_one)
+            await loser
+
+    asyncio.run(case())
+    assert client.get("sum").value == b"12"
+
+
 def test_a_transaction_can_conflict_with_one_inside_it(client: Client) -> None:
     seen = []
 
