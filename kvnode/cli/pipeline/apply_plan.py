@@ -3,6 +3,7 @@
 import signal
 from typing import TYPE_CHECKING, Any
 
+from kvnode.base.system.interrupts import interrupt
 from kvnode.cli.fault import EXIT_INTERRUPTED, EXIT_PARTIAL, EXIT_UNKNOWN, Fault
 from kvnode.cli.flags import Args
 from kvnode.cli.output.stdio import report
@@ -38,7 +39,7 @@ def apply_plan(args: Args, plan: Plan, client: Client, display: Display) -> None
         report("Note: values are shown only with --dry-run")
     again = "run the same command again to finish"
     # A cancelled CI job gets SIGTERM, and its log should say what was written.
-    handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    handler = signal.signal(signal.SIGTERM, interrupt)
     succeeded = False
     try:
         plan.apply(**safeguards, max_rate=args.max_rate, message=args.message)

@@ -9,6 +9,7 @@ from difflib import Match, SequenceMatcher, unified_diff
 from itertools import islice
 
 from kvnode.cli.pipeline.field_diff import changed_fields
+from kvnode.client.recipes.key_codec import needed_metadata
 from kvnode.pipeline import Change
 from kvnode.pipeline.keys import KeyPatterns, common_length, printable
 
@@ -25,6 +26,14 @@ _SEARCHES_MAX = 30
 _CONTEXT_CHARACTERS = 30
 
 
+def _changes_type(change: Change) -> bool:
+    """A new checksum, or quotes that were not recorded before, are no change of type."""
+    old, new = change.previous, change.value
+    if old is None or new is None or change.metadata == change.previous_metadata:
+        return False
+    return needed_metadata(change.metadata, new) != needed_metadata(change.previous_metadata, old)
+
+
 def value_lines(change: Change, shown: ShownKeys) -> Iterator[Line]:
     """Yields the lines that differ, and a few around them. Quotes and escapes reveal spaces.
 
@@ -35,7 +44,7 @@ def value_lines(change: Change, shown: ShownKeys) -> Iterator[Line]:
     if change.key not in shown:
         yield " ", "(masked)"
         return
-    if change.action == "changed" and change.metadata != change.previous_metadata:
+    if _changes_type(change):
         yield " ", "(its type, or its place in the document, changes)"
     if (
         change.previous
