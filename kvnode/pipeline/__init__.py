@@ -25,6 +25,7 @@ The modules beside them are what these folders share:
     private_file                   output files
     errors, argument_names         what a caller is told
     selection, prefix_counts       an option that selects nothing is an error
+    scope                          the keys that an export or an undo concerns
     warning_lines                  one line for each kind of remark
 """
 
@@ -36,6 +37,7 @@ for _package in ("msgspec", "yaml", "dotenv", "javaproperties", "tomli"):
 # ruff: noqa: E402
 from kvnode.pipeline.changes import (
     Change,
+    Origin,
     Overwritten,
     PartialWriteError,
     Result,
@@ -43,14 +45,9 @@ from kvnode.pipeline.changes import (
     UnknownOutcomeError,
 )
 from kvnode.pipeline.errors import ConflictError, OptionError, PipelineError, Problem, SourceError
-from kvnode.pipeline.planning.plans import (
-    Plan,
-    load_plan,
-    plan,
-    plan_revert,
-    plan_rollback,
-    plan_since,
-)
+from kvnode.pipeline.planning.imports import load_plan, plan
+from kvnode.pipeline.planning.plans import Plan
+from kvnode.pipeline.planning.undo import plan_revert, plan_rollback, plan_since
 from kvnode.pipeline.reports.disk_usage import Size, Usage, usage
 from kvnode.pipeline.reports.exports import Exported, export
 from kvnode.pipeline.reports.history import (
@@ -63,8 +60,9 @@ from kvnode.pipeline.reports.history import (
 )
 from kvnode.pipeline.source.arrow_table import Table
 from kvnode.pipeline.source.environments import Environment, environment_names
-from kvnode.pipeline.source.kinds import Store, Validated, validate
+from kvnode.pipeline.source.kinds import Store
 from kvnode.pipeline.source.options import Files
+from kvnode.pipeline.source.validation import Validated, validate
 
 __all__ = [
     "Change",
@@ -74,6 +72,7 @@ __all__ = [
     "Files",
     "History",
     "OptionError",
+    "Origin",
     "Overwritten",
     "PartialWriteError",
     "PipelineError",

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 
 from kvnode.base.errors import KvnodeError, UncertainError
 from kvnode.client.results import KeyValue, Stamp
 from kvnode.pipeline.argument_names import with_argument_names
+from kvnode.pipeline.errors import place
 from kvnode.pipeline.keys import printable
 
 Action = Literal["added", "changed", "deleted"]
@@ -43,6 +44,18 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     def __repr__(self) -> str:
         return f"<Change: {printable(self.key)} {self.action}>"  # values stay out of logs
+
+
+class Origin(NamedTuple):
+    """The place in a source that gives a key its value."""
+
+    file: str
+    """The file's path."""
+    line: int
+    """The line, or the row of a Parquet file, from 1. It is 0 in JSON and TOML settings."""
+
+    def __str__(self) -> str:
+        return place(self.file, self.line)
 
 
 @dataclass(frozen=True)

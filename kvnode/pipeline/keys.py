@@ -1,6 +1,5 @@
 """The rules for keys: which ones belong to a target prefix, and how they are printed."""
 
-import os
 import re
 from collections.abc import Iterable, Sequence
 from typing import Self
@@ -9,7 +8,7 @@ from kvnode.client.messages import Data, as_bytes
 from kvnode.client.recipes.key_codec import key_below as key_below
 from kvnode.pipeline.errors import OptionError, one_line
 from kvnode.pipeline.pattern_limits import with_time_limit
-from kvnode.pipeline.selection import OPTIONAL, is_required
+from kvnode.pipeline.selection import OPTIONAL
 
 _DECEPTIVE = re.compile(
     r"""
@@ -31,6 +30,12 @@ def printable(data: bytes) -> str:
     return one_line(text)
 
 
+def _without_case(text: bytes) -> bytes:
+    if text.isascii():
+        return text.lower()
+    return text.decode(errors="surrogateescape").casefold().encode(errors="surrogateescape")
+
+
 def _matches(parts: list[bytes], key: bytes) -> bool:
     """Returns whether a key consists of the parts, with any text between them.
 
@@ -50,6 +55,16 @@ def _matches(parts: list[bytes], key: bytes) -> bool:
     return key.endswith(parts[-1], start)
 
 
+def as_patterns(patterns: Data | Iterable[Data]) -> tuple[bytes, ...]:
+    """Converts an argument that is one pattern, or several."""
+    return tuple(map(as_bytes, [patterns] if isinstance(patterns, Data) else patterns))
+
+
+def as_optional(pattern: bytes) -> bytes:
+    """Returns a pattern that need not match."""
+    return OPTIONAL.encode() + pattern.removeprefix(OPTIONAL.encode())
+
+
 class KeyPatterns:
     """The keys that some patterns match: `key in patterns`. Errors: OptionError.
 
@@ -63,14 +78,13 @@ class KeyPatterns:
     _NAME_ENDINGS: tuple[bytes, ...] = (b"",)
 
     def __init__(self, prefix: bytes, patterns: Data | Iterable[Data]) -> None:
-        if isinstance(patterns, Data):
-            patterns = [patterns]
+        self.prefix = prefix
         self.bare: list[bytes] = []
         self.unmatched: dict[bytes, set[bytes]] = {}
         self.patterns: list[list[bytes]] = []
         """Patterns for whole keys, each as the literal parts between its wildcards."""
         self._origins: list[bytes] = []  # for each of `patterns`, the given one that it is from
-        for given in map(as_bytes, patterns):
+        for given in as_patterns(patterns):
             pattern = given.removeprefix(OPTIONAL.encode())
             if not pattern or re.search(rb"[?\[{]", pattern):
                 raise OptionError(
@@ -84,10 +98,11 @@ class KeyPatterns:
                 )
             names = (re.split(rb"\*+", name) for name in self._names(prefix, pattern))
             own = [[prefix + first, *rest] for first, *rest in names]
-            self.patterns += own
-            self._origins += [pattern] * len(own)
-            self.bare.append(pattern)
-            if is_required(os.fsdecode(given)):
+            if pattern not in self.bare:
+                self.patterns += own
+                self._origins += [pattern] * len(own)
+                self.bare.append(pattern)
+            if pattern == given:
                 self.unmatched[pattern] = {parts[0] for parts in own}
         self._starts = tuple({parts[0] for parts in self.patterns})  # they rule out most keys
         self._matching = with_time_limit(self._find_matching, "the patterns of keys")
@@ -100,7 +115,11 @@ class KeyPatterns:
         """Records that the patterns which match this key select something."""
         if self.unmatched and key.startswith(self._starts):
             for pattern in self._matching(key):
-                self.unmatched.pop(pattern, None)
+                self.note_pattern(pattern)
+
+    def note_pattern(self, pattern: bytes) -> None:
+        """Records that one of the `bare` patterns selects something."""
+        self.unmatched.pop(pattern, None)
 
     def _find_matching(self, key: bytes) -> list[bytes]:
         pairs = zip(self._origins, self.patterns, strict=True)
@@ -128,30 +147,59 @@ class Exclusions(KeyPatterns):
 
     _NAME_ENDINGS = (b"", b"/*")
 
+    def __init__(self, prefix: bytes, patterns: Data | Iterable[Data]) -> None:
+        super().__init__(prefix, patterns)
+        self._caseless = [[*map(_without_case, parts)] for parts in self.patterns]
+        self._caseless_starts = tuple({parts[0] for parts in self._caseless})
+        self._matching_caseless = with_time_limit(self._find_caseless, "the patterns of keys")
+
     @classmethod
     def optional(cls, prefix: bytes, patterns: Iterable[bytes]) -> Self:
         """Returns `bare` patterns that need not match."""
-        return cls(prefix, [OPTIONAL.encode() + pattern for pattern in dict.fromkeys(patterns)])
+        return cls(prefix, map(as_optional, patterns))
+
+    def holds_back(self, key: bytes) -> bool:
+        """Like `in`, for a key that would otherwise be written, deleted or shown. Notes a match.
+
+        Errors: OptionError if a pattern misses the key only by case, as *password* does
+        DB_PASSWORD. PipelineError if the patterns take too long.
+        """
+        caseless = _without_case(key)
+        near = caseless.startswith(self._caseless_starts) and self._matching_caseless(caseless)
+        if not near:
+            return False
+        if key not in self:
+            raise OptionError(
+                f"the pattern to exclude '{printable(near)}' misses the key {printable(key)} only "
+                "by case; add a pattern with the key's spelling, or rename the key"
+            )
+        self.note_match(key)
+        return True
+
+    def relative_to(self, prefix: bytes) -> list[bytes]:
+        """Returns patterns that match the same keys below another prefix, and need not match.
+
+        One level further down, in db/, the pattern db/pw becomes pw, and db becomes *.
+        """
+        rests = {tuple(parts) for parts in self.patterns}
+        for byte in (prefix[index : index + 1] for index in range(len(prefix))):
+            at_wildcard = {rest for rest in rests if not rest[0] and rest[1:]}
+            literals = rests | {rest[1:] for rest in at_wildcard}
+            advanced = {(first[1:], *others) for first, *others in literals if first[:1] == byte}
+            rests = at_wildcard | advanced
+        names = {b"*".join(rest) for rest in rests} - {b""}
+        folders_of_names = {name + b"/*" for name in names}  # a name stands for its folder too
+        return [*map(as_optional, sorted(names - folders_of_names))]
+
+    def _find_caseless(self, key: bytes) -> bytes:
+        pairs = zip(self._origins, self._caseless, strict=True)
+        return next((origin for origin, parts in pairs if _matches(parts, key)), b"")
 
     def _names(self, prefix: bytes, pattern: bytes) -> list[bytes]:
         names = super()._names(prefix, pattern)
         if pattern.startswith(prefix) and key_below(prefix, pattern) != pattern:
             names += self._spellings(pattern.removeprefix(prefix))  # below a/, a/b may mean b
         return names
-
-
-def patterns_below(folder: str, pattern: str, prefix: bytes) -> set[str]:
-    """Returns patterns for what an exclusion matches inside a folder of the prefix.
-
-    Inside db, the pattern db/pw becomes pw, and db becomes *.
-    """
-    rests = {os.fsdecode(key_below(prefix, os.fsencode(pattern)).removeprefix(prefix))}
-    for character in f"{folder}/":
-        # A wildcard may take this character, and a name that ends at a slash stands for a folder.
-        kept = {rest for rest in rests if rest.startswith("*") or (not rest and character == "/")}
-        literals = (rest.lstrip("*") for rest in rests)
-        rests = kept | {rest[1:] for rest in literals if rest.startswith(character)}
-    return {rest or "*" for rest in rests}
 
 
 def common_length(first: Sequence[object], second: Sequence[object]) -> int:

@@ -5,6 +5,7 @@ hint is then omitted, and the command continues.
 """
 
 import warnings
+from collections.abc import Collection
 from contextlib import suppress
 
 from kvnode.base.codes import Code
@@ -30,27 +31,42 @@ def maybe_count(store: Client | RecordedPast, prefix: bytes, revision: int = 0) 
 
 
 def require_matches(
-    patterns: KeyPatterns,
-    store: Client | RecordedPast,
-    prefix: bytes,
-    revision: When = 0,
-    option: str = "--exclude",
+    patterns: KeyPatterns, store: Client | RecordedPast, revision: When = 0
 ) -> None:
     """Raises OptionError if a required pattern matches no key that was noted, and no stored one.
 
     Errors: also those of reading the store.
     """
+    note_stored_matches(patterns, store, revision)
+    refuse_unmatched(patterns)
+
+
+def note_stored_matches(
+    patterns: KeyPatterns, store: Client | RecordedPast, revision: When = 0
+) -> None:
+    """Searches the store for a key of each pattern that lacks one. Errors: those of reading it."""
 
     def search() -> None:
-        reader = open_reader(store, prefix, revision, keys_only=True)
+        reader = open_reader(store, patterns.prefix, revision, keys_only=True)
         for pattern in [*patterns.unmatched]:
-            if not _may_match(patterns, pattern, reader):
-                where = f"under {printable(prefix)}" if prefix else "in the store"
-                explanation = f"it matches no key {where}; {_TAKES_KEYS}"
-                raise unmatched_pattern(option, printable(pattern), explanation)
+            if _may_match(patterns, pattern, reader):
+                patterns.note_pattern(pattern)
 
     if patterns.unmatched:
         despite_compactions(search, revision)
+
+
+def refuse_unmatched(
+    patterns: KeyPatterns, option: str = "--exclude", from_file: Collection[bytes] = ()
+) -> None:
+    """Raises OptionError if a required pattern has no key. `from_file` are those of .kvnode.yml."""
+    for pattern in patterns.unmatched:
+        where = f" under {printable(patterns.prefix)}" if patterns.prefix else ""
+        raise unmatched_pattern(
+            ".kvnode.yml: exclude" if pattern in from_file else option,
+            printable(pattern),
+            f"it matches no key{where}; {_TAKES_KEYS}",
+        )
 
 
 def _may_match(patterns: KeyPatterns, pattern: bytes, reader: AnyReader) -> bool:

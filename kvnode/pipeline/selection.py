@@ -1,8 +1,8 @@
 """The rule that an option which selects nothing is an error.
 
 A mistyped option causes no other sign. With `--exclude 'secret/**'`, an export would print the
-folder secrets/, and a prune would delete it. This module has the rule's one error, and says which
-patterns it covers.
+folder secrets/, and a prune would delete it. So each pattern of keys must match, unless it is
+optional. This module has the rule's one error, and says which patterns of files it covers.
 """
 
 from kvnode.pipeline.errors import OptionError, one_line
@@ -12,7 +12,7 @@ OPTIONAL = "optional:"
 
 
 def is_required(pattern: str) -> bool:
-    """Returns whether a pattern must match. One like *.lock names a kind, which may be absent."""
+    """Returns whether a pattern of files must match. *.lock names a kind, which may be absent."""
     return not pattern.lstrip("!/").startswith((OPTIONAL, "*", "?", "["))
 
 
@@ -25,11 +25,3 @@ def unmatched_pattern(option: str, pattern: str, explanation: str) -> OptionErro
     """Like `nothing_selected`, with the remedy for a pattern that is not mistyped."""
     remedy = f"If it may match nothing, write {OPTIONAL}{pattern}"
     return nothing_selected(f"{option} '{pattern}'", f"{explanation}. {remedy}")
-
-
-def excludes_nothing_yet(pattern: str) -> str:
-    """Returns the summary's line for a pattern that the first import into a prefix has accepted."""
-    return (
-        f"the pattern '{pattern}' excludes no key, so check its spelling. If it may match nothing, "
-        f"write {OPTIONAL}{pattern}, or the next import is refused"
-    )

@@ -20,11 +20,12 @@ from typing import Any
 from kvnode.cli.fault import Fault
 from kvnode.cli.pipeline.plan_text import (
     SIGNS,
-    last_change_text,
     note_lines,
     option_lines,
+    overriding_nothing_lines,
     overwritten_lines,
     plan_text,
+    remarked_changes,
 )
 from kvnode.cli.pipeline.value_diff import (
     GAP,
@@ -64,6 +65,8 @@ def comment_lines(plan: Plan, shown: ShownKeys, options: dict[str, Any]) -> Iter
     warnings = [*plan.warnings[-_WARNINGS_MAX:], *skipped][:_WARNINGS_MAX]
     overwritten = overwritten_lines(plan.overwritten(), _OVERWRITTEN_MAX)
     remarks = [truncator.name(line) for line in (*overwritten, *note_lines(plan, _WARNINGS_MAX))]
+    unused = overriding_nothing_lines(plan.overriding_nothing, _OVERWRITTEN_MAX)
+    remarks += [f"! {line}" for line in unused]
     remarks += [f"! Warning: {truncator.name(text)}" for text in warnings]
     if more := len(plan.warnings) + len(plan.skipped) - len(warnings):
         remarks.append(f"! ... and {more:,} more warnings")
@@ -101,10 +104,10 @@ def _wrapped_options(options: dict[str, Any]) -> list[str]:
 def _entries(plan: Plan, shown: ShownKeys, truncator: _Truncator) -> Iterator[str]:
     """Yields the text of each change. New keys come last, so that they can't hide a deletion."""
     for action in ("deleted", "changed", "added"):
-        for change, stamp in plan.stamped_changes(only=action):
+        for change, remark in remarked_changes(plan, only=action):
             key = truncator.name(printable(change.key))
             values = truncator.value(_condensed([*value_lines(change, shown)]))
-            yield "\n".join([f"{SIGNS[action]} {key}{last_change_text(stamp)}", *values])
+            yield "\n".join([f"{SIGNS[action]} {key}{remark}", *values])
 
 
 def _condensed(lines: list[Line]) -> Iterator[Line]:

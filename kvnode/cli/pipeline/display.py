@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import chain, islice, pairwise, repeat, starmap, zip_longest
+from itertools import chain, islice, pairwise, repeat, zip_longest
 from typing import Any
 
 from kvnode.base.text.long_lists import LINES_MAX, first_lines
@@ -17,13 +17,14 @@ from kvnode.cli.output.stdio import discard_output, report, report_warnings, wri
 from kvnode.cli.pipeline.comment import comment_lines
 from kvnode.cli.pipeline.plan_text import (
     SIGNS,
-    last_change_text,
     note_lines,
     option_lines,
     options_in_force,
     other_keys_text,
+    overriding_nothing_lines,
     overwritten_lines,
     plan_text,
+    remarked_changes,
 )
 from kvnode.cli.pipeline.value_diff import ShownKeys, value_lines
 from kvnode.cli.progress_bar import ProgressBar
@@ -32,6 +33,7 @@ from kvnode.pipeline import (
     Change,
     Exported,
     History,
+    Origin,
     Overwritten,
     Plan,
     Result,
@@ -93,13 +95,13 @@ class Display(ProgressBar):
             if is_saved or options.keys() & {"environment", "options-of-layers"}:
                 for line in option_lines(options):
                     write_line(line)
-            for change, stamp in plan.stamped_changes():
-                self._write_signed(
-                    SIGNS[change.action], printable(change.key) + last_change_text(stamp)
-                )
+            for change, remark in remarked_changes(plan):
+                self._write_signed(SIGNS[change.action], printable(change.key) + remark)
                 self._write_values(change, shown, indent="    ")
             for line in chain(overwritten_lines(plan.overwritten()), note_lines(plan)):
                 write_line(line)
+            for line in overriding_nothing_lines(plan.overriding_nothing):
+                write_line(f"! {line}")
             write_line(plan_text(plan))
 
     def result(self, result: Result, plan: Plan, undo_command: str | None) -> None:
@@ -317,8 +319,10 @@ def _size_fields(name: str, size: Size) -> dict[str, object]:
 
 
 def _write_json_diff(plan: Plan, shown: ShownKeys, options: dict[str, Any]) -> None:
-    def row(change: Change, stamp: Stamp | None) -> dict[str, object]:
+    def row(change: Change, stamp: Stamp | None, origin: Origin | None) -> dict[str, object]:
         fields: dict[str, object] = {"action": change.action, **_field("key", change.key)}
+        if origin:
+            fields["origin"] = {"file": origin.file, "line": origin.line or None}
         if stamp:
             fields["last_change"] = {"revision": change.mod_revision, **stamp_text.as_json(stamp)}
         return fields | _value_fields(change, shown)
@@ -331,7 +335,11 @@ def _write_json_diff(plan: Plan, shown: ShownKeys, options: dict[str, Any]) -> N
     head |= _plan_fields(plan, plan.overwritten())
     if options:
         head["options"] = options
-    _write_json_rows(head, "changes", starmap(row, plan.stamped_changes()))
+    if plan.overriding_nothing:
+        head["overriding_nothing"] = plan.overriding_nothing
+    both = zip(plan.stamped_changes(), plan.changes_with_origins(), strict=True)
+    rows = (row(change, stamp, origin) for (change, stamp), (_, origin) in both)
+    _write_json_rows(head, "changes", rows)
 
 
 def _write_json_history(

@@ -5,10 +5,12 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag
+from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.flags import exclude_patterns
 
 if TYPE_CHECKING:
     from kvnode.pipeline import Environment
+    from kvnode.pipeline.scope import State
 
 _DIRECTORY = Flag(
     "env-dir",
@@ -24,7 +26,10 @@ _NAME = Flag(
 )
 SOURCE_ENVIRONMENT_FLAGS = (_NAME, _DIRECTORY)
 TARGET_ENVIRONMENT_FLAGS = (
-    _NAME._replace(help="Take the prefix and the exclusions from this environment of .kvnode.yml"),
+    _NAME._replace(
+        help="Take the prefix and the exclusions from this environment of .kvnode.yml; "
+        "--prefix may name a folder inside it"
+    ),
     _DIRECTORY,
 )
 
@@ -45,16 +50,23 @@ def maybe_environment(args: Args, **file_options: Any) -> Environment | None:
     return None
 
 
-def prefix_and_exclusions(
-    args: Args, prefix: bytes, environment: Environment | None
-) -> dict[str, Any]:
-    """Returns the arguments `prefix` and `exclude`. Errors: OptionError for a second prefix."""
-    if environment is None:
-        return {"prefix": prefix, "exclude": exclude_patterns(args)}
-    environment.check_prefix(prefix)
-    if environment.exclude:  # an error about a pattern names only the flag
-        args.failure_notes.add("Note: --env adds the patterns of .kvnode.yml to --exclude")
-    return {
-        "prefix": environment.prefix,
-        "exclude": [*exclude_patterns(args), *environment.exclude],
-    }
+def patterns_to_exclude(args: Args, prefix: bytes, *states: State) -> list[bytes]:
+    """Returns the patterns of --exclude. Errors: PipelineError.
+
+    Without --env, it adds those of the current directory's environments for these keys.
+    states: the store, and any other state of it that the command reads.
+    """
+    from kvnode.pipeline import Environment
+    from kvnode.pipeline.scope import environments_of, patterns_of
+
+    patterns = exclude_patterns(args)
+    allow_links = getattr(args, "allow_links", False)  # only `diff` and `import` have that flag
+    for name in environments_of(prefix, states[0][0], allow_links) if args.env is None else ():
+        note = f"Note: the exclusions of the environment {name} in .kvnode.yml apply"
+        args.failure_notes.add(note)
+        own = patterns_of(Environment(name, allow_links=allow_links), prefix, *states)
+        args.failure_notes.remove(note)
+        if own:
+            report(note)
+        patterns += own
+    return patterns

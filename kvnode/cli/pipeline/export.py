@@ -12,7 +12,7 @@ from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.environment_flags import (
     TARGET_ENVIRONMENT_FLAGS,
     maybe_environment,
-    prefix_and_exclusions,
+    patterns_to_exclude,
 )
 from kvnode.cli.pipeline.flags import (
     EXACT,
@@ -64,9 +64,7 @@ def export(args: Args) -> None:
     from kvnode import pipeline
 
     prefix = folder(args, "write it as /shop/; to write a file, use --output PATH")
-    environment = maybe_environment(args, exact=args.exact or None, lists=args.lists)
-    target = prefix_and_exclusions(args, prefix, environment)
-    layout = args if environment is None else environment.shape
+    environment = maybe_environment(args)
     if args.write_out and args.write_out not in FORMATS:
         raise Fault(
             "-w formats only the summary", EXIT_ARGS, "choose with --format, as in --format yaml"
@@ -76,11 +74,13 @@ def export(args: Args) -> None:
         exported = pipeline.export(
             store,
             sys.stdout.buffer if args.output == "-" else args.output,
-            **target,
+            prefix=prefix,
+            exclude=patterns_to_exclude(args, prefix, (store, 0), (store, args.at)),
+            environment=environment,
             format=args.format,
             revision=args.at,
-            lists=layout.lists or "json",
-            exact=bool(layout.exact),
+            lists=args.lists,
+            exact=args.exact,
             allow=args.allow.split(","),
             keep_names=args.keep_names,
             progress=display.progress,

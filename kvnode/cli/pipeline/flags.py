@@ -79,21 +79,22 @@ def shown_changes(args: Args, plan: Plan, store: Client | RecordedPast) -> KeyPa
     """Like `shown_keys`. Errors: also OptionError if a pattern selects no key."""
     shown = shown_keys(args, plan.prefix)
     keys = chain(plan.excluded, (change.key for change in plan.changes()))
-    require_shown(shown, keys, store, plan.prefix)
+    require_shown(shown, keys, store)
     return shown
 
 
 def require_shown(
-    shown: KeyPatterns | None, keys: Iterable[bytes], store: Client | RecordedPast, prefix: bytes
+    shown: KeyPatterns | None, keys: Iterable[bytes], store: Client | RecordedPast | None
 ) -> None:
     """Raises OptionError if a pattern of `shown_keys` matches none of `keys`, and no stored key."""
-    from kvnode.client.messages import as_folder
-    from kvnode.pipeline.prefix_counts import require_matches
+    from kvnode.pipeline.prefix_counts import note_stored_matches, refuse_unmatched
 
     if shown and shown.unmatched:
         for key in keys:
             shown.note_match(key)
-        require_matches(shown, store, as_folder(prefix), option="--show-values-of")
+        if store is not None:
+            note_stored_matches(shown, store)
+        refuse_unmatched(shown, "--show-values-of")
 
 
 def shown_keys(args: Args, prefix: bytes) -> KeyPatterns | None:
@@ -107,7 +108,7 @@ def shown_keys(args: Args, prefix: bytes) -> KeyPatterns | None:
     refuse_both(args, "show-values", "show-values-of")
     if args.show_values_of is not None:
         return KeyPatterns(as_folder(prefix), os.fsencode(args.show_values_of).split(b","))
-    return KeyPatterns(b"", "*") if args.show_values else None
+    return KeyPatterns(b"", "optional:*") if args.show_values else None
 
 
 PREFIX = Flag(
@@ -249,8 +250,8 @@ SAFEGUARD_FLAGS = (
         "max-deletes",
         "Maximum keys to delete: a number, or a share such as 25%. Without it, "
         "a prune or a rollback may delete 20% of the keys: 200 of 1,000. A prefix with under 50 "
-        "keys may lose half of them, but at most 10. A list that only gets shorter doesn't "
-        "count. A revert has no default limit",
+        "keys may lose half of them, but at most 10. A list may also lose 10 keys, or 20% of its "
+        "own. A revert has no default limit",
         default=None,
         metavar="LIMIT",
         parse=_parse_max_deletes,

@@ -81,7 +81,7 @@ def history(args: Args) -> None:
         filtered = args.since or args.until or args.author is not None
         nothing = "matches the filters" if filtered else "was found"
         listed = (key for revision in listing.revisions for _, key in revision.first_keys)
-        require_shown(shown, listed, store, prefix)
+        require_shown(shown, listed, store)
         values = pipeline.history_values(store, listing) if shown else None
         display.history(listing, values, shown, f"no revision {nothing}{_scope_hint(key, prefix)}")
     reached_limit = bool(limit) and len(listing.revisions) == limit

@@ -5,6 +5,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from io import BufferedReader
+from itertools import chain
 from typing import TYPE_CHECKING, Any, cast
 
 from kvnode.base.errors import command_line_text
@@ -20,6 +21,7 @@ from kvnode.cli.pipeline.environment_flags import (
     SOURCE_ENVIRONMENT_FLAGS,
     environment_directory,
     maybe_environment,
+    patterns_to_exclude,
 )
 from kvnode.cli.pipeline.flags import (
     ALLOW_EMPTY_PARTS,
@@ -35,7 +37,9 @@ from kvnode.cli.pipeline.flags import (
     WRITE_FLAGS,
     exclude_patterns,
     parse_documents,
+    require_shown,
     shown_changes,
+    shown_keys,
 )
 from kvnode.cli.pipeline.resources import CALL_SECONDS, open_cluster
 
@@ -45,6 +49,7 @@ if TYPE_CHECKING:
     from kvnode.pipeline import Environment, Files, Plan
     from kvnode.pipeline.recorded_past import RecordedPast
 
+_STORE_HAS_NO_FILES = "a store has no files, and is copied as it is; --exclude leaves out keys"
 _NAME_THE_DIRECTORY = "an environment has its own layers; --env-dir DIR says where .kvnode.yml is"
 
 
@@ -54,12 +59,17 @@ _NAME_THE_DIRECTORY = "an environment has its own layers; --env-dir DIR says whe
     switch("all-envs", "Check each environment of .kvnode.yml"),
     TARGET_PREFIX,
     *FILE_FLAGS,
+    switch("show-keys", "List the merged keys, each with the file that it comes from"),
+    *(flag._replace(help=flag.help.replace("old and new ", "")) for flag in VALUE_FLAGS),
 )
 def validate(args: Args) -> None:
     """Checks files as `kvnode import` would, without a server.
 
     # Check each environment that .kvnode.yml names
     kvnode validate --all-envs
+
+    # See which layer gives each key its value
+    kvnode validate --env production --show-keys
 
     # Check that a folder can be imported
     kvnode validate config/
@@ -101,6 +111,7 @@ def _validate_environments(args: Args) -> None:
 
 def _validate(args: Args, label: str = "") -> None:
     from kvnode import pipeline
+    from kvnode.cli.pipeline.plan_text import key_lines, overriding_nothing_lines
 
     with _source_faults(args), rare_garbage_collection():
         validated = pipeline.validate(
@@ -110,9 +121,15 @@ def _validate(args: Args, label: str = "") -> None:
             override=args.override,
             max_record_bytes=args.max_record_bytes,
         )
+    shown = shown_keys(args, validated.prefix)
+    require_shown(
+        shown, chain(validated.excluded, (key for key, _, _ in validated.entries())), None
+    )
+    for line in key_lines(validated, shown) if args.show_keys or shown else ():
+        write_line(label + line)
     noun = "key" if validated.keys == 1 else "keys"
     write_line(f"{label}valid; {validated.keys:,} {noun}")
-    for note in validated.notes:
+    for note in chain(validated.notes, overriding_nothing_lines(validated.overriding_nothing)):
         write_line(label + note)
 
 
@@ -147,6 +164,8 @@ def diff(args: Args) -> int:
 
     # See what has changed in the last two hours
     kvnode diff --prefix /shop/ --at 2h
+
+    Each new value is followed by the file that it comes from.
 
     With --at and without a source, it lists what has changed in the store since then. With
     --archive, the older side comes from there, and --at defaults to the archive's end.
@@ -232,8 +251,8 @@ def import_command(args: Args) -> int:
     It reads the whole source, and then writes the keys that differ in one revision. After any
     failure, run the same command again. A plan is refused if a key that it compared has changed.
 
-    Exit status: 0 done; 1 not done; 3 invalid or skipped records; 5 interrupted; 6 a file can't
-    be read; 7 unknown whether it was written; 8 partly written; 128 wrong flags or arguments.
+    Exit status: 0 done; 1 not done; 3 invalid or skipped records; 5 stopped by SIGTERM; 6 a file
+    can't be read; 7 unknown whether it was written; 8 partly written; 128 wrong flags or arguments.
     """
     with open_cluster(args) as (client, display):
         if args.plan is None:
@@ -265,10 +284,8 @@ def _plan_import(
             if _given_flags(args, SOURCE_ENVIRONMENT_FLAGS):
                 raise Fault("give either an environment or --source-endpoints, not both", EXIT_ARGS)
             for flag in _given_flags(args, FILE_FLAGS):
-                if flag == "--ignore":
-                    raise nothing_selected(flag, "a store has no files, and --exclude takes keys")
                 if flag != "--schema":
-                    report(f"Note: {flag} is for files, and has no effect on another store")
+                    raise nothing_selected(flag, _STORE_HAS_NO_FILES)
             source = pipeline.Store(
                 stack.enter_context(_connect_source(args)), args.source_prefix, args.source_at
             )
@@ -278,12 +295,15 @@ def _plan_import(
             with _source_faults(args):
                 source = _files(args)
         with _source_faults(args), rare_garbage_collection():
+            exclude = exclude_patterns(args)
+            if args.prune and args.prefix:  # an environment's export lacks its excluded keys
+                exclude = patterns_to_exclude(args, args.prefix, (client, revision))
             plan = pipeline.plan(
                 client,
                 source,
                 prefix=args.prefix,
                 prune=args.prune,
-                exclude=exclude_patterns(args),
+                exclude=exclude,
                 skip_existing=args.skip_existing,
                 override=args.override,
                 schema=args.schema,

@@ -13,7 +13,7 @@ from kvnode.cli.pipeline.apply_plan import apply_plan
 from kvnode.cli.pipeline.environment_flags import (
     TARGET_ENVIRONMENT_FLAGS,
     maybe_environment,
-    prefix_and_exclusions,
+    patterns_to_exclude,
 )
 from kvnode.cli.pipeline.flags import TARGET_FLAGS, WHEN_HELP, WRITE_FLAGS, folder
 from kvnode.cli.pipeline.resources import open_cluster
@@ -51,12 +51,14 @@ def revert(args: Args) -> None:
     from kvnode import pipeline
 
     revisions = [*map(_parse_revisions, args.positional or [""])]
-    target = prefix_and_exclusions(args, args.prefix, maybe_environment(args))
+    environment = maybe_environment(args)
     with open_cluster(args) as (client, display):
         plan = pipeline.plan_revert(
             client,
             revisions,
-            **target,
+            prefix=args.prefix,
+            exclude=patterns_to_exclude(args, args.prefix, (client, 0)),
+            environment=environment,
             digest=args.digest,
             archive=open_source(args, display.progress),
             progress=display.progress,
@@ -96,8 +98,8 @@ def rollback(args: Args) -> None:
     # Undo all changes of the last two hours
     kvnode rollback --prefix /shop/ --at 2h -m "The pool was too large"
 
-    # Roll back an environment of .kvnode.yml, except its excluded keys
-    kvnode rollback --env production --at 2h
+    # Roll back one service of an environment, except its excluded keys
+    kvnode rollback --env production --prefix /production/cart/ --at 2h
 
     # Roll back to before the last compaction, using a backup archive
     kvnode rollback --prefix /shop/ --at 3d --archive s3://bucket/folder
@@ -107,13 +109,16 @@ def rollback(args: Args) -> None:
     """
     from kvnode import pipeline
 
-    target = prefix_and_exclusions(args, folder(args, REVERT_OR_ROLLBACK), maybe_environment(args))
+    prefix, environment = folder(args, REVERT_OR_ROLLBACK), maybe_environment(args)
     with open_cluster(args) as (client, display):
+        archive = open_source(args, display.progress)
         plan = pipeline.plan_rollback(
             client,
-            **target,
+            prefix=prefix,
+            exclude=patterns_to_exclude(args, prefix, (client, 0), (archive or client, args.at)),
+            environment=environment,
             to=args.at,
-            archive=open_source(args, display.progress),
+            archive=archive,
             progress=display.progress,
         )
         display.remarks(plan)

@@ -64,15 +64,17 @@ def parse(source: Input) -> Parsed:
             continue
         if not _QUOTED.match(text):
             value = without_padding(value)
+        uses: tuple[str, ...] = ()
         if quoted := _SINGLE_QUOTED.match(text):
             value = quoted[1].replace("\\'", "'")
         elif "${" in value and not source.syntax_only:
+            uses = tuple(dict.fromkeys(_REFERENCE.findall(value)))
             try:
                 value = _REFERENCE.sub(look_up, value)
             except KeyError:
                 parsed.invalid.append(FormatError(line, _UNKNOWN_REFERENCE, text))
                 continue
-        parsed.put(entries, name, Node(UNTYPED, value, source.file, line))
+        parsed.put(entries, name, Node(UNTYPED, value, source.file, line, uses=uses))
     if entries:
         parsed.roots.append(Node(MAP, entries, source.file, line=1))
     return parsed

@@ -5,7 +5,7 @@ for, as in `spring.config.activate.on-profile: docker`. One that names none is f
 """
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 
 from kvnode.pipeline.formats.reading import FormatError
 from kvnode.pipeline.formats.tree import LIST, MAP, NULL, Node
@@ -16,7 +16,6 @@ _ACTIVATION = re.compile(
 _ADDITION = re.compile(r"spring\.profiles\.(?:include|group\.(.+?))(\[\d+\])?", re.I)
 _TERM = re.compile(r"!?(?!_)\w[\w.+@-]*+(?<![_.+@-])")
 """A profile, or its negation. Spring allows only these names, so ${ENV} and @env@ are none."""
-_PROFILE_FILE = re.compile(r"(?:.*/)?(?:application|bootstrap)-([^/]+)\.\w+")
 _NO_PROFILE = (
     "this profile is empty, a placeholder or no valid name, so it is unknown whom the document is "
     "for; write the profile's name, or give --documents only numbers"
@@ -56,17 +55,6 @@ def choose_documents(
                 named |= _check_additions(root, profiles)
         numbers = sorted(set(numbers))
     return [roots[number - 1] for number in numbers], named
-
-
-def profile_of_file(path: str) -> str | None:
-    """Returns prod for application-prod.yml, which Spring reads only for that profile."""
-    named = _PROFILE_FILE.fullmatch(path)
-    return named[1] if named else None
-
-
-def is_for_another_profile(path: str, chosen: Collection[str]) -> bool:
-    """Returns whether profiles are chosen, and a file is named after a different one."""
-    return bool(chosen) and profile_of_file(path) not in (None, *chosen)
 
 
 def _conditions(root: Node) -> Iterator[list[str]]:

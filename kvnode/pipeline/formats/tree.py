@@ -57,6 +57,8 @@ class Node(msgspec.Struct, gc=False):
         much as parsing. So `line` is 0 there, and `column` is a number for `Parsed.locate`.
     is_document: whether it is the root of a document, from which --json-depth counts.
     has_typed_name: whether its name has a type in YAML, as 80 and on do without quotes.
+    has_tag: whether YAML states its type, as with !!null.
+    uses: in an env file, the names whose values were put in place of its `${NAME}`.
     """
 
     kind: Kind
@@ -66,6 +68,8 @@ class Node(msgspec.Struct, gc=False):
     column: int = 0
     is_document: bool = False
     has_typed_name: bool = False
+    has_tag: bool = False
+    uses: tuple[str, ...] = ()
 
 
 class Input(NamedTuple):

@@ -221,6 +221,7 @@ class _Parser:
             raise FormatError(line, f"unknown tag; {_ADVICE_FOR_TAGS.get(name, default)}")
         if type(event) is not _events.ScalarEvent:
             return
+        node.has_tag = True
         node.kind = kind_of(node.value) if name in _TYPED_TAGS else STRING
         if node.kind is tree.NUMBER and has_exponent(node.value):  # the tag makes it no EXPONENT
             node.value = json_number(node.value)

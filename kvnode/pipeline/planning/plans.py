@@ -1,11 +1,13 @@
-"""Plans an import, a rollback or a revert, checks its safeguards, and applies it.
+"""Checks the safeguards of a plan, and applies it.
 
 A plan is the difference between a source, which has the wanted keys and values, and the target
-prefix. The three kinds of plan differ in their source:
+prefix. The functions in `imports` and `undo` each describe theirs as an `Operation`:
 
     an import     the source is files, another store, or a program's data
     a rollback    the source is the same prefix at an earlier revision, with prune
     a revert      the source is the old values of only those keys that some revisions changed
+
+From there on, all three are the same changes, which are checked and written in the same way.
 
 Nothing is locked between planning and applying. Instead, the store refuses the write if a compared
 key has changed. The plan then compares again, and checks its safeguards again, because the new
@@ -15,35 +17,27 @@ difference may delete more keys than the first.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from functools import cache
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kvnode.base.errors import reason_of
-from kvnode.base.limits import REQUEST_BYTES_DEFAULT
-from kvnode.base.progress import Progress, no_progress
+from kvnode.base.progress import Progress
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
-from kvnode.client.messages import Data, as_bytes, as_folder
 from kvnode.client.results import Stamp
 from kvnode.pipeline.changes import (
     Action,
     Change,
+    Origin,
     Overwritten,
     PartialWriteError,
     Result,
     Summary,
     UnknownOutcomeError,
 )
-from kvnode.pipeline.deletion_limits import (
-    MaxDeletes,
-    check_default_limit,
-    check_empty_source,
-    check_environment_limit,
-    check_limit,
-)
+from kvnode.pipeline.deletion_limits import Deletions, Limits, MaxDeletes
 from kvnode.pipeline.errors import (
     CompactedReadError,
     ConflictError,
@@ -52,291 +46,64 @@ from kvnode.pipeline.errors import (
     Problem,
     check_revision,
     check_switches,
-    check_when,
 )
 from kvnode.pipeline.keys import Exclusions, printable
-from kvnode.pipeline.planning.comparison import Comparison, Target, compare
+from kvnode.pipeline.planning.comparison import Comparison, Target
 from kvnode.pipeline.planning.overwritten import find_overwritten, read_stamps
-from kvnode.pipeline.planning.plan_file import read_plan, write_plan
-from kvnode.pipeline.planning.republishing import read_mapping
-from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
+from kvnode.pipeline.planning.plan_file import write_plan
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
-from kvnode.pipeline.planning.rollback import Rollback
 from kvnode.pipeline.planning.stale_keys import check_contradictions, count_losses
-from kvnode.pipeline.planning.writer import (
-    ChangeWriter,
-    check_atomic_patterns,
-    check_atomic_size,
-    check_atomic_source,
-)
-from kvnode.pipeline.prefix_counts import empty_prefix, maybe_count, prefix_hint, require_matches
+from kvnode.pipeline.planning.writer import ChangeWriter, check_atomic_patterns, check_atomic_size
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
-from kvnode.pipeline.selection import excludes_nothing_yet
 from kvnode.pipeline.source.contents import Record, SourceContents
-from kvnode.pipeline.source.environments import Environment
-from kvnode.pipeline.source.kinds import (
-    Source,
-    Store,
-    arguments_for,
-    read_keys,
-    read_source,
-    shape_of,
-)
-from kvnode.pipeline.source.options import OPTIONS_FILE, PathName, ReadOptions
-from kvnode.pipeline.source.schema import Schema, load_schema
+from kvnode.pipeline.source.options import PathName
 from kvnode.pipeline.spool import Spool
-from kvnode.pipeline.store_reader import StoreReader, despite_compactions, open_reader
+from kvnode.pipeline.store_reader import AnyReader, despite_compactions, open_reader
 
 RETRIES_MAX = 5
 
+Compare = Callable[[Spool[Record], Target, AnyReader, Progress], Comparison]
+"""Reads the target, and returns the changes that the records ask for."""
 
-def plan(
-    client: Client | RecordedPast,
-    source: Source,
-    *,
-    prefix: Data = "",
-    prune: bool | None = None,
-    exclude: Data | Iterable[Data] = (),
-    skip_existing: bool = False,
-    override: bool | None = None,
-    exact: bool = False,
-    lists: str | None = None,
-    json_depth: int | None = None,
-    skip_invalid: bool = False,
-    max_record_bytes: int = REQUEST_BYTES_DEFAULT,
-    revision: When = 0,
-    schema: Schema | None = None,
-    check_atomic: bool = False,
-    progress: Progress = no_progress,
-) -> Plan:
-    """Reads a whole source, and compares it with a prefix of the store. It writes nothing.
 
-    client: a client of the store. With a backup archive (`RecordedPast`) instead, the plan only
-        shows the difference, and can't be applied.
-    source: a path, several paths, `Files`, `Table`, `Store`, a mapping, or an iterable of
-        (key, value). Keys and values are str or bytes. A mapping with any other value is nested
-        data, and is read like the same JSON file. NaN is refused.
-        It may also be an `Environment`, which sets `prefix`, `prune` and other arguments itself.
-    prefix: the folder that the keys go to. A missing final slash is added.
-    prune: delete the keys under the prefix that the source lacks, except leased keys. Without it,
-        only a list's former items are deleted, the key that a layer's null names, and a stored {},
-        [] or null where the source has a map. `apply` refuses if another key contradicts the
-        source's tree.
-    exclude: patterns of keys that are neither written nor deleted, such as "team/**". Those in a
-        source directory's .kvnode.yml are added. One that starts with a name must match a key,
-        unless it is written as in "optional:team/**".
-    skip_existing: keep the value of each key that exists.
-    override: later files are layers over earlier ones. The later value wins, and null removes.
-        With this or `prune`, a file without keys is an error.
-    exact, lists, json_depth: how nested data and files become keys, as for `Files`. With `exact`,
-        every mapping is nested data, such as the result of `Mirror.nested(exact=True)`. By default,
-        a mapping gets the layout of the keys that already hold it, and keeps their types. An
-        unchanged key also keeps its lease.
-    skip_invalid: leave out invalid records, and list them in `Plan.skipped`.
-    max_record_bytes: the size limit for a key plus its value, unless the source is a store.
-    revision: compare with this revision instead of the current one. It may be a time, in any of
-        the forms that `Client.revision_at` takes.
-    schema: a JSON Schema that the whole source must match, or the path of one.
-    check_atomic: the plan is to be applied in one revision. If the source and the number of stored
-        keys show that it is too large for that, raise PipelineError before the comparison.
-    progress: called with a stage's name, the keys done, and their total or None, also by `apply`.
-        The stages are "reading", "sorting", "comparing" and "writing". Each ends at its total.
+@dataclass(frozen=True)
+class Operation:
+    """What a `Plan` is made from.
 
-    Errors: SourceError with all problems in the source, OptionError if an option selects nothing,
-    PipelineError, and the client's errors.
+    options: see `Plan`.
+    review: what a saved plan has seen.
+    may_prune: whether an error may advise --prune.
+    remarks_are_warnings: an undo must stress the keys that it leaves out.
+    count_kept, find_overwritten: they give `Plan.kept` and `Plan.overwritten`.
     """
-    check_switches(
-        skip_existing=skip_existing, skip_invalid=skip_invalid, check_atomic=check_atomic
-    )
-    arguments = arguments_for(source, prefix, prune, override, schema)
-    prefix, prune, override, schema, only_layers_override = arguments
-    if prune and not prefix:
-        raise OptionError("--prune needs a --prefix, or it could delete any key of the store")
-    if prune and skip_invalid:
-        raise OptionError(
-            "--prune would delete the keys of skipped records, so it cannot be "
-            "used with --on-error skip"
-        )
-    given = Exclusions(prefix, exclude)
-    options = ReadOptions(
-        prefix,
-        max_record_bytes,
-        progress,
-        shape_of(exact, lists, json_depth),
-        override=override,
-        only_layers_override=only_layers_override,
-        prune=prune,
-        skip_invalid=skip_invalid,
-        checks_files=schema is not None,
-        schema=load_schema(schema),
-    )
-    if isinstance(source, Mapping):
-        contents = despite_compactions(
-            lambda: read_mapping(source, given, options, open_reader(client, prefix, revision)),
-            revision,
-        )
-    else:
-        contents = read_source(source, given, options)
-    contents, exclusions = _hold_back(contents, given, client, options, revision)
-    if check_atomic and (stored_count := maybe_count(client, prefix)) is not None:
-        check_atomic_source(contents.records, stored_count)
-    has_skipped = bool(contents.problems)
-    target = Target(prefix, exclusions, prune, skip_existing, contents.outline, has_skipped)
-    name = {"environment": source.name} if isinstance(source, Environment) else {}
-    of_source = {option: value for option, value in contents.options.items() if option != "exclude"}
-    in_force = name | target.in_force() | arguments.in_force() | of_source
-    return Plan(client, contents, target, revision, progress, options=in_force)
+
+    contents: SourceContents
+    target: Target
+    compare: Compare
+    limits: Limits
+    options: dict[str, Any] = field(default_factory=dict)
+    review: ReviewedState | None = None
+    may_prune: bool = False
+    remarks_are_warnings: bool = False
+    can_be_saved: bool = True
+    count_kept: Callable[[Comparison], int | None] = lambda comparison: 0
+    find_overwritten: Callable[[Comparison], list[Overwritten]] = find_overwritten
 
 
-def _hold_back(
-    contents: SourceContents,
-    given: Exclusions,
-    client: Client | RecordedPast,
-    options: ReadOptions,
-    revision: When,
-) -> tuple[SourceContents, Exclusions]:
-    """Returns a source without its excluded keys, and all patterns. Errors: OptionError."""
-    prefix = options.prefix
-    own = Exclusions(prefix, contents.exclude)
-    exclusions = Exclusions.optional(prefix, given.bare + own.bare)
-    if not exclusions.patterns:
-        return contents, exclusions
-    records, excluded = Spool(list[Record]), [*contents.excluded]
-    for page in contents.records.pages():
-        held_back = dict.fromkeys(record.key for record in page if record.key in exclusions)
-        records.extend([record for record in page if record.key not in held_back])
-        excluded += held_back
-    for key in excluded:
-        given.note_match(key)
-        own.note_match(key)
-    # Before the first import, the keys that a pattern is to protect can't be there yet. But without
-    # a prune, the flag can only be meant for keys of the source.
-    is_first_import = maybe_count(client, prefix) == 0
-    if not (is_first_import and options.prune):
-        require_matches(given, client, prefix, revision)
-    if not is_first_import:
-        require_matches(own, client, prefix, revision, option=f"{OPTIONS_FILE}: exclude")
-    unused = [*given.unmatched, *own.unmatched] if is_first_import else []
-    notes = [*contents.notes, *(excludes_nothing_yet(printable(pattern)) for pattern in unused)]
-    return replace(contents, records=records, excluded=excluded, notes=notes), exclusions
+def with_checked_case(compare: Compare, exclusions: Exclusions) -> Compare:
+    """Makes a comparison refuse to delete a key that a pattern misses only by case."""
 
+    def checked(
+        records: Spool[Record], target: Target, reader: AnyReader, progress: Progress
+    ) -> Comparison:
+        comparison = compare(records, target, reader, progress)
+        for change in comparison.changes if comparison.summary.deleted else ():
+            if change.value is None:
+                exclusions.holds_back(change.key)
+        return comparison
 
-def load_plan(client: Client, path: PathName, *, progress: Progress = no_progress) -> Plan:
-    """Reads the file of `Plan.save`, and compares its source with the store again.
-
-    `apply` then writes exactly the saved changes, or nothing if they are already applied. It
-    raises ConflictError on another cluster, or if a compared key has changed, and so does `check`.
-    The saved deletions were checked when the plan was saved, so the default limit does not apply
-    again.
-
-    Errors: PipelineError if the file is not a complete plan, OSError, and the client's errors.
-    """
-    target, review, options = read_plan(path)
-    contents = SourceContents(despite_compactions(lambda: review.records(StoreReader(client))))
-    options |= target.in_force()
-    return Plan(client, contents, target, 0, progress, review=review, options=options)
-
-
-def plan_rollback(
-    client: Client,
-    *,
-    prefix: Data,
-    to: When,
-    exclude: Data | Iterable[Data] = (),
-    archive: RecordedPast | None = None,
-    progress: Progress = no_progress,
-) -> Plan:
-    """Plans a rollback of a prefix to the revision or time `to`. Keys created since are pruned.
-
-    archive: a backup archive to read the old keys from, instead of the store's history.
-    The other parameters are those of `plan`. Excluded keys are neither restored nor deleted.
-    Neither are keys that had a lease then, or were created with one since. `warnings` names those.
-    Errors: PipelineError, also if the revision is compacted, and the client's errors.
-    """
-    to = check_when("to", to)
-    prefix = as_folder(prefix)
-    if not prefix or (isinstance(to, int) and to < 1):
-        raise OptionError(
-            "a rollback needs a --prefix, and a revision or a time for --at; "
-            "`kvnode history` lists the revisions"
-        )
-    target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
-    past = read_keys(Store(archive or client, revision=to), target.exclusions, prefix, progress)
-    require_matches(target.exclusions, client, prefix)
-    past = replace(past, excluded=[])
-    target = replace(target, spared=past.leased_keys)
-    rollback = Plan(client, past, target, revision=0, progress=progress, comparison_type=Rollback)
-    if rollback.is_empty and not rollback.warnings:
-        hint = prefix_hint(client, rollback.prefix)
-        rollback.warnings = [
-            f"there is no key under {printable(rollback.prefix)} to roll back"
-            + (f", but {hint}" if hint else "; a rollback works on a folder, and not on one key")
-        ]
-    return rollback
-
-
-def plan_since(
-    client: Client,
-    *,
-    prefix: Data = "",
-    since: When,
-    exclude: Data | Iterable[Data] = (),
-    archive: RecordedPast | None = None,
-    progress: Progress = no_progress,
-) -> Plan:
-    """Lists what has changed under a prefix since a revision or time, except for leased keys.
-
-    The plan's source is the store as it is now, so there is nothing to apply. The other parameters
-    and the errors are those of `plan_rollback`.
-    """
-    prefix = as_folder(prefix)
-    target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
-    since = check_when("since", since)
-    contents = read_keys(Store(client), target.exclusions, prefix, progress)
-    require_matches(target.exclusions, archive or client, prefix, since)
-    target = replace(target, spared=contents.leased_keys)
-    changes = Plan(archive or client, replace(contents, excluded=[]), target, since, progress)
-    if prefix and contents.is_empty and not changes.summary:
-        raise empty_prefix(client, prefix, contents.revision)
-    return changes
-
-
-def plan_revert(
-    client: Client,
-    revisions: Revisions,
-    *,
-    prefix: Data = "",
-    exclude: Data | Iterable[Data] = (),
-    key: Data = "",
-    digest: str | None = None,
-    archive: RecordedPast | None = None,
-    progress: Progress = no_progress,
-) -> Plan:
-    """Plans to undo what some revisions did under a prefix. It touches no other keys.
-
-    revisions: a number, a range, or several of them, such as `Result.revisions`.
-    key: undo only what they did to this one key, instead of a prefix.
-    digest: the `Result.digest` of the write to undo. It guards against a wrong cluster.
-    archive: a backup archive to read the revisions from, instead of the store's history.
-    prefix, exclude, progress: as for `plan`. It needs read permission on the prefix.
-
-    Errors: ConflictError if one of the keys has changed since. PipelineError if the revisions
-    changed no key, have another digest, or the one before them is compacted. The client's errors.
-    """
-    if key and prefix:
-        raise OptionError("give either a prefix or a key, not both")
-    prefix = as_folder(prefix)
-    target = Target(prefix, Exclusions(prefix, exclude), prune=False, skip_existing=False)
-    steps, actual_digest = read_steps(archive or client, revisions, target, as_bytes(key), progress)
-    if digest is not None and not actual_digest.matches(digest, client.store_identity()):
-        raise PipelineError(
-            "the digest differs, so this undo was made for another cluster or another change; "
-            "check --endpoints and the context. `kvnode history` shows what happened here"
-        )
-    require_matches(target.exclusions, client, prefix)
-    target = replace(target, has_ended=cache(lambda lease: client.time_to_live(lease).ttl < 0))
-    return Plan(client, steps, target, revision=0, progress=progress, comparison_type=Reversal)
+    return checked if exclusions.patterns else compare
 
 
 @dataclass(frozen=True)
@@ -362,6 +129,8 @@ class Plan:
         a backup archive, and without permission to count them.
     leased: how many keys were left out of the source because they have a lease.
     excluded: the keys of an import's source that were held back, because they are excluded.
+    overriding_nothing: the files of later layers that set no key of an earlier file. One of them
+        may be meant for a file that has been renamed.
     skipped: the invalid records that were left out.
     notes: further lines for the summary of an import, such as that a key loses its lease.
     warnings: that the store can't keep the types of some values. For a revert or a rollback, also
@@ -372,37 +141,34 @@ class Plan:
     def __init__(
         self,
         client: Client | RecordedPast,
-        contents: SourceContents,
-        target: Target,
+        operation: Operation,
         revision: When,
         progress: Progress,
-        comparison_type: type[Comparison] = Comparison,
-        review: ReviewedState | None = None,
-        options: dict[str, Any] | None = None,
     ) -> None:
-        self._review = review  # of a plan that was saved
+        contents = operation.contents
         self._is_past = bool(revision) or isinstance(client, RecordedPast)
-        self._comparison_type = comparison_type
         self._client = client
+        self._operation = operation
         self._contents = contents
-        self._target = target
+        self._target = operation.target
         self._progress = progress
         self._comparison = self._compare(revision)
-        self.prefix: bytes = target.prefix
-        self.options: dict[str, Any] = options or {}
+        self.prefix: bytes = operation.target.prefix
+        self.options: dict[str, Any] = operation.options
         self.revision: int = self._comparison.revision
         self.source_revision: int = contents.revision
         self.summary: Summary = self._comparison.summary
         self.unchanged: int = self._comparison.unchanged
-        self.kept: int | None = self._count_kept()
+        self.kept: int | None = operation.count_kept(self._comparison)
         self.result: Result | None = None
         self.leased: int = contents.leased
         self.excluded: list[bytes] = contents.excluded
+        self.overriding_nothing: list[str] = contents.overriding_nothing
         self.skipped: list[Problem] = contents.problems
         remarks = [*contents.notes, *self._comparison.remarks()]
-        is_undo = comparison_type is not Comparison
-        self.notes: list[str] = [] if is_undo else remarks
-        self.warnings: list[str] = (remarks if is_undo else []) + self._comparison.warnings()
+        notes, warnings = ([], remarks) if operation.remarks_are_warnings else (remarks, [])
+        self.notes: list[str] = notes
+        self.warnings: list[str] = warnings + self._comparison.warnings()
 
     def __repr__(self) -> str:
         return f"<Plan for {printable(self.prefix)} at revision {self.revision}: {self.summary}>"
@@ -419,6 +185,33 @@ class Plan:
     def changes(self) -> Iterator[Change]:
         """Yields all changes, sorted by key."""
         return iter(self._comparison.changes)
+
+    def changes_with_origins(
+        self, only: Action | None = None
+    ) -> Iterator[tuple[Change, Origin | None]]:
+        """Like `changes`, with the place in the source's files that gives each new value.
+
+        only: yield only the changes with this action.
+
+        The origin is None for a deletion, and if the source has no files, as a saved plan has none.
+        """
+        contents = self._contents
+        records = iter(contents.records)
+        for change in self._comparison.changes:
+            if only and change.action != only:
+                continue
+            origin = None
+            if contents.files and change.value is not None:
+                for record in records:  # both are sorted
+                    if record.key == change.key:
+                        origin = contents.origin_of(record)
+                        break
+            yield change, origin
+
+    @property
+    def has_origins(self) -> bool:
+        """Whether the source consists of files."""
+        return bool(self._contents.files)
 
     def stamped_changes(self, only: Action | None = None) -> Iterator[tuple[Change, Stamp | None]]:
         """Like `changes`, and reads who wrote each value that would be replaced or deleted.
@@ -457,7 +250,7 @@ class Plan:
         it also has a hash of each compared key's stored value.
         Errors: PipelineError, OSError, and the client's errors. An existing file is then unchanged.
         """
-        if self._is_past or self._comparison_type is Reversal:
+        if self._is_past or not self._operation.can_be_saved:
             raise OptionError("a revert or a comparison with the past can't be saved as a plan")
         self._contents.check_outside(path, "--save")
         self.check(atomic=atomic, max_deletes=max_deletes, allow_empty_source=allow_empty_source)
@@ -505,7 +298,8 @@ class Plan:
         atomic: all changes become visible at one revision. False allows any size.
         max_deletes: the limit on deleted keys: a number, or a percentage such as "25%". By default
             a prune may delete half of up to 20 keys, 10 of up to 50 keys, and a fifth of more keys.
-            If the source is a pipe, the default is 0. A list that only gets shorter doesn't count.
+            A list may also lose 10 keys or a fifth of its own. If the source is a pipe, the default
+            is 0. Every deleted key counts toward a limit that is given.
             An `Environment`'s limit replaces the default, and applies as well as this one.
         allow_empty_source: accept tables and JSONL files without rows, and prune their former
             rows. A source without any key also needs `max_deletes`, except in a rollback.
@@ -584,26 +378,14 @@ class Plan:
             reason = reason_of(writer.uncertain_error or error)
             raise kind(f"{outcome}: {reason}", result) from error
 
-    def _count_kept(self) -> int | None:
-        if self._target.prune or self._comparison_type is Reversal:
-            return 0
-        stored = maybe_count(self._client, self.prefix, self.revision)
-        return None if stored is None else stored - self._comparison.existing
-
     def _overwritten(self, comparison: Comparison) -> list[Overwritten]:
-        """A revert overwrites only the revisions that its caller has named."""
-        if self._is_past or self._comparison_type is Reversal:
-            return []
-        return find_overwritten(comparison)
+        return [] if self._is_past else self._operation.find_overwritten(comparison)
 
     def _compare(self, revision: When = 0) -> Comparison:
         def read() -> Comparison:
             reader = open_reader(self._client, self._target.prefix, revision)
-            if self._comparison_type is Comparison:
-                return compare(self._contents.records, self._target, reader, self._progress)
-            return self._comparison_type(
-                self._contents.records, self._target, reader, self._progress
-            )
+            records = self._contents.records
+            return self._operation.compare(records, self._target, reader, self._progress)
 
         return despite_compactions(read, revision)
 
@@ -611,8 +393,8 @@ class Plan:
         """Checks a saved plan's review. Returns `comparison`, or a new one after a compaction."""
 
         def checked(current: Comparison) -> Comparison:
-            if self._review:
-                self._review.check(current, atomic)
+            if review := self._operation.review:
+                review.check(current, atomic)
             return current
 
         with suppress(CompactedReadError):
@@ -629,41 +411,31 @@ class Plan:
         is_emptied = comparison.summary.deleted and not self._contents.records.item_count
         if not (safeguards.allow_empty_source or is_emptied):
             self._contents.refuse_empty(comparison.changes)
-        may_prune = bool(self.prefix) and not self._target.has_skipped
-        check_contradictions(comparison.contradictions, may_prune)
-        self._check_deletions(comparison, safeguards, deleted_before)
+        check_contradictions(comparison.contradictions, self._operation.may_prune)
+        deletions = self._deletions(comparison, deleted_before)
+        limits = self._operation.limits
+        limits.check(deletions, safeguards.max_deletes, safeguards.allow_empty_source)
         if safeguards.atomic:
             check_atomic_size(comparison)
             check_atomic_patterns(comparison, self._target.exclusions)
 
-    def _check_deletions(
-        self, comparison: Comparison, safeguards: _Safeguards, deleted_before: int
-    ) -> None:
-        """Raises PipelineError if the deletions look like an accident.
+    def _deletions(self, comparison: Comparison, deleted_before: int) -> Deletions:
+        """`deleted_before` counts what earlier attempts of this `apply` have deleted.
 
-        `deleted_before` counts what earlier attempts of this `apply` have deleted. Without it, each
-        retry after a conflict could use up the whole limit again.
+        Without it, each retry after a conflict could use up the whole limit again.
         """
-        limit, target, is_piped = safeguards.max_deletes, self._target, self._contents.piped
-        own_limit = self._contents.max_deletes
-        is_limited = limit is not None or own_limit is not None
-        deleted = deleted_before + _counted_deletions(comparison, target, is_piped)
-        existing = self._contents.records.item_count
-        is_revert = self._comparison_type is Reversal
-        if not is_revert:
-            compared = comparison.prunable if target.prune else comparison.existing
-            existing = deleted_before + compared
-        if deleted and not is_revert and not self._review:
-            if not self._contents.records.item_count:
-                # A nightly job always allows empty parts, so that flag alone confirms nothing.
-                needs_limit = not is_limited and self._comparison_type is not Rollback
-                check_empty_source(deleted, safeguards.allow_empty_source, needs_limit)
-            elif not is_limited:
-                check_default_limit(deleted, existing, is_piped)
-        if own_limit is not None:
-            check_environment_limit(deleted, existing, own_limit)
-        if limit is not None:
-            check_limit(deleted, existing, limit)
+        target = self._target
+        total = losses = comparison.summary.deleted
+        if target.outline and total:
+            losses = count_losses(
+                comparison.changes,
+                target.outline,
+                is_piped=self._contents.piped,
+                keeps_metadata=comparison.keeps_metadata(),
+                keeps_values=target.skip_existing,
+            )
+        compared = comparison.prunable if target.prune else comparison.existing
+        return Deletions(deleted_before + total, deleted_before + losses, deleted_before + compared)
 
     def _check_since(self, comparison: Comparison, atomic: bool, revision: int) -> None:
         """Raises ConflictError if a compared key has changed since `revision`."""
@@ -674,18 +446,6 @@ class Plan:
             return
         reviewed = self._comparison if revision == self.revision else self._compare(revision)
         review_of(reviewed).check(comparison, atomic)
-
-
-def _counted_deletions(comparison: Comparison, target: Target, is_piped: bool) -> int:
-    if not (target.outline and comparison.summary.deleted):
-        return comparison.summary.deleted
-    return count_losses(
-        comparison.changes,
-        target.outline,
-        is_piped=is_piped,
-        keeps_metadata=comparison.keeps_metadata(),
-        keeps_values=target.skip_existing,
-    )
 
 
 def _outcome(result: Result, planned: int) -> str:

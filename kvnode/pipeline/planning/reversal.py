@@ -32,7 +32,7 @@ from kvnode.pipeline.recorded_past import Excerpt, RecordedPast
 from kvnode.pipeline.sorter import Sorter
 from kvnode.pipeline.source.contents import Record, SourceContents
 from kvnode.pipeline.spool import Spool
-from kvnode.pipeline.store_reader import StoreReader
+from kvnode.pipeline.store_reader import AnyReader, StoreReader
 from kvnode.pipeline.warning_lines import WarningLines
 
 Revisions = int | Iterable[int | range]
@@ -108,9 +108,7 @@ def read_steps(
         if stamp := events[keys[0]].kv.stamp:
             digest.set_time(revision, stamp.time_ms)
         for key in keys:
-            if key in target.exclusions:
-                target.exclusions.note_match(key)
-            else:
+            if not target.exclusions.holds_back(key):
                 step = _Step(_state(before.get(key)), _state(after.get(key)))
                 value = msgspec.msgpack.encode(step)
                 sorter.add([Record(key, value, file=0, line=0, column=0)])
@@ -124,9 +122,7 @@ def read_steps(
             "`kvnode history` lists the revisions"
         )
     if not records.item_count:
-        raise PipelineError(
-            "there is nothing to revert: --exclude leaves out every key that was changed"
-        )
+        raise PipelineError("there is nothing to revert: every key that was changed is excluded")
     warnings = WarningLines()
     for span in filter(with_changes.isdisjoint, ranges):
         warnings.add(f"revision {span[0]}", f"it changed no key{where}, so it is not reverted")
@@ -199,11 +195,7 @@ class Reversal(Comparison):
     _keys_per_remark = NAMED_KEYS_MAX
 
     def __init__(
-        self,
-        records: Spool[Record],
-        target: Target,
-        reader: StoreReader[Client],
-        progress: Progress,
+        self, records: Spool[Record], target: Target, reader: AnyReader, progress: Progress
     ) -> None:
         self._conflicts = Conflicts()
         super().__init__(records, target, reader, progress)

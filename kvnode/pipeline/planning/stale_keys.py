@@ -7,9 +7,12 @@ Such a *stale key* is one of these:
     a {}, [] or null where the source now has a folder   resources, after `resources: {cpu: 1}`
 
 Any other key that contradicts the source's `Outline` may be someone's data, so the import refuses.
+That includes another spelling of one of its settings.
 Leased and excluded keys belong to someone else. They stay, and the summary names those in the way.
 """
 
+from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
@@ -21,15 +24,18 @@ from kvnode.client.recipes.key_codec import Codec, Path
 from kvnode.client.recipes.key_types import CONTINUED
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.changes import Change
+from kvnode.pipeline.deletion_limits import is_slightly_shorter
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.planning.list_items import StoredLists, without_padding
+from kvnode.pipeline.planning.stored_spellings import other_spellings
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.source.outline import INDEX, Outline, is_path
 from kvnode.pipeline.store_reader import AnyReader
 
 _NO_MAP = "in the source, {} is no map"
 _NO_LIST = "in the source, {} is no list"
+_OTHER_SPELLING = "the source spells it {}, and programs take both for one setting"
 _NO_SUCH_ITEM = "in the source, {} is a list without such an item"
 
 
@@ -52,10 +58,7 @@ NO_LEFTOVERS = Leftovers([], {}, {})
 def check_contradictions(contradictions: dict[bytes, str], may_prune: bool) -> None:
     """Raises PipelineError if `Leftovers` has any. `may_prune` is whether --prune can be added."""
     if contradictions:
-        heading = (
-            "stored keys would contradict the source, so that no reader could build its tree; "
-            "delete them"
-        )
+        heading = "stored keys would contradict the source, so that readers could fail; delete them"
         if may_prune:
             heading += ", or add --prune, which deletes all keys that the source lacks"
         pairs = sorted(contradictions.items())
@@ -89,6 +92,10 @@ class LeftoverSearch:
                 stale.add(key)
             elif reason := self._contradiction(stored, lists):
                 faults[key] = stored, reason
+
+        for stored, setting in other_spellings(outline, self.prefix, reader):
+            if stored.key not in stale:
+                faults.setdefault(stored.key, (stored, _OTHER_SPELLING.format(printable(setting))))
 
         if stale or faults:
             for record in records:  # the outline doesn't know the rows of tables
@@ -160,10 +167,10 @@ def count_losses(
     keeps_metadata: bool,
     keeps_values: bool,
 ) -> int:
-    """Returns how many of the deletions count toward the limit on deletes.
+    """Returns how many of the deletions count toward the default limit on deletes.
 
-    A list that only gets shorter is an ordinary edit. But a file may have been cut off before the
-    first item or inside one, and a pipe may have broken anywhere.
+    A list that gets a little shorter is an ordinary edit. But a file may have been cut off before
+    the first item or inside one, and a pipe may have broken anywhere.
 
     keeps_values: whether existing values must stay. A padded item then loses its own to the
         source's if its key changes from l/0 to l/00.
@@ -179,17 +186,28 @@ def count_losses(
     has_items = outline.list_form != "json" and not keeps_values
     rewritten = set(map(without_padding, outline.leaves - outline.removed)) if has_items else set()
 
-    def is_loss(deletion: Change) -> bool:
+    losses = 0
+    shortened: Counter[bytes] = Counter()  # the lost keys of each list, by its start
+    for deletion in deletions:
         key, metadata = deletion.key, deletion.previous_metadata
         if outline.is_placeholder(key, deletion.previous or b"", metadata):
-            return False
-        return is_piped or not any(
-            item.is_past_the_end or (item.length and without_padding(key) in rewritten)
-            for item in lists.items(key, metadata)
-            if item.is_recorded or not keeps_metadata
-        )
+            continue
+        items = [
+            item
+            for item in (() if is_piped else lists.items(key, metadata))
+            if item.length and (item.is_recorded or not keeps_metadata)
+        ]
+        if ended := [item for item in items if item.is_past_the_end]:
+            shortened[ended[0].start] += 1
+        elif not (items and without_padding(key) in rewritten):
+            losses += 1
 
-    return sum(map(is_loss, deletions))
+    in_order = sorted(stored_keys) if shortened else []
+    for start, lost in shortened.items():
+        first, end = (bisect_left(in_order, bound) for bound in prefix_range(start))
+        if not is_slightly_shorter(lost, list_keys=end - first):
+            losses += lost
+    return losses
 
 
 def _candidates(outline: Outline, reader: AnyReader) -> Iterator[KeyValue]:

@@ -23,27 +23,30 @@ from kvnode.base.files.safe_paths import closing_fd, locate, work_folder
 from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
-from kvnode.client.messages import Data, as_folder
+from kvnode.client.messages import Data
 from kvnode.client.recipes.key_codec import LIST_FORMS, Codec, Entry, Steps
 from kvnode.client.recipes.key_types import NAME
 from kvnode.client.recipes.nested_data import NestingError, build_tree
 from kvnode.pipeline.errors import OptionError, PipelineError, check_switches, one_line
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.formats.jsonl import encode_lines
-from kvnode.pipeline.keys import Exclusions, printable
+from kvnode.pipeline.keys import printable
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.reports.export_warnings import name_of, name_warnings, shape_warnings
+from kvnode.pipeline.scope import Scope
 from kvnode.pipeline.source.contents import Record
+from kvnode.pipeline.source.environments import Environment
 from kvnode.pipeline.source.finding.search import is_bookkeeping
-from kvnode.pipeline.source.kinds import Store, read_store
-from kvnode.pipeline.source.options import PathName
+from kvnode.pipeline.source.kinds import Store, read_store, shape_of
+from kvnode.pipeline.source.options import PathName, combine
 from kvnode.pipeline.source.parsing.settings import parse_alone
 from kvnode.pipeline.spool import Spool, key_of
 from kvnode.sidecar.variables import name_change_warnings
 
 _GET_ROWS = "`kvnode get {prefix} --prefix --print-value-only > rows.jsonl`"
 FORMATS = ("jsonl", "yaml", "json", "env", "properties", "files")
+_TABLE_FORMATS = ("csv", "tsv", "parquet", "xlsx")
 _FILE_NAME_BYTES_MAX = 255
 
 
@@ -66,7 +69,8 @@ def export(
     format: str | None = None,
     revision: When = 0,
     exclude: Data | Iterable[Data] = (),
-    lists: str = "json",
+    environment: Environment | None = None,
+    lists: str | None = None,
     exact: bool = False,
     allow: str | Iterable[str] = (),
     keep_names: bool = False,
@@ -78,6 +82,7 @@ def export(
         read it. For the format `files` it is a directory, which must be new or empty.
     format: one of FORMATS. The default follows the extension of the file's name, or is jsonl.
     revision: the revision or the time to export, or 0 for the current one.
+    environment: as for `plan_rollback`. It also gives `lists` and `exact`.
     lists, exact: the options of `Files` with which the keys were imported. They are needed only if
         the store keeps no metadata, as etcd doesn't. A value that is not JSON is taken as text.
     allow: for env, the protected variables that keys may set, such as PATH.
@@ -88,17 +93,22 @@ def export(
     """
     path = os.fspath(output) if isinstance(output, str | os.PathLike) else ""
     is_chosen = bool(format)
-    format = format or detection.by_name(name_of(output)) or "jsonl"
-    prefix = as_folder(prefix)
-    _check_options(path, format, lists, prefix)
-    check_switches(exact=exact, keep_names=keep_names)
+    format = format or _format_in_name(name_of(output))
+    scope = Scope(prefix, exclude, environment)
+    prefix = scope.prefix
+    _check_options(path, format, lists or "json", prefix)
+    check_switches(keep_names=keep_names)
+    shape = shape_of(exact, lists, json_depth=None)
+    if environment:
+        shape = combine(environment.options.shape, shape)
     if keep_names and format != "env":
         raise OptionError("--keep-names needs --format env")
-    exclusions = Exclusions(prefix, exclude)
-    contents = read_store(Store(client, revision=revision), exclusions, prefix, progress)
+    scope.check_cluster(client)
+    contents = read_store(Store(client, revision=revision), scope.exclusions, prefix, progress)
+    scope.require_matches((client, 0), (client, revision))
     pages = _with_progress(contents.records, progress)
     records: Iterator[Record] = chain.from_iterable(pages)
-    codec = Codec(prefix, exact, lists)
+    codec = Codec(prefix, bool(shape.exact), shape.lists or "json")
     try:
         if format == "files":
             build_tree(contents.records, prefix, lambda entry: (_path_of_file(prefix, entry), None))
@@ -122,12 +132,20 @@ def export(
     return Exported(contents.revision, contents.records.item_count, contents.leased, warnings)
 
 
+def _format_in_name(path: str) -> str:
+    """Returns a table's format too, so that the export is refused, and x.csv never holds JSONL."""
+    if detection.is_parquet(path):
+        return "parquet"
+    extension = Path(detection.without_gzip_suffix(path)).suffix[1:].lower()
+    return extension if extension in _TABLE_FORMATS else detection.by_name(path) or "jsonl"
+
+
 def _check_options(path: str, format: str, lists: str, prefix: bytes) -> None:
-    if format.lower() in ("csv", "tsv", "parquet", "xlsx"):
+    if format.lower() in _TABLE_FORMATS:
         command = _GET_ROWS.format(prefix=shlex.quote(os.fsdecode(prefix)))
         raise OptionError(
             f"cannot export as {format}; to get a table back, write its rows as JSONL with "
-            f"{command}, and convert that file (docs/guides/batch-ingestion.md#get-a-table-back). "
+            f"{command}, or follow docs/guides/batch-ingestion.md#get-a-table-back. "
             f"The formats of an export are {', '.join(FORMATS)}"
         )
     if format not in FORMATS:

@@ -148,12 +148,12 @@ def history(
             selection.add_older([events])
             if selection.is_full:
                 break
-        require_matches(exclusions, client, as_folder(prefix))
+        require_matches(exclusions, client)
         gaps = client.gaps(since, until)
         return History(selection.revisions, compacted=0, unknown=selection.unknown, gaps=gaps)
     first, last = _find_period(client, since, until)
     compacted = _read_backward(client, span, first, last, selection, progress)
-    require_matches(exclusions, client, as_folder(prefix))
+    require_matches(exclusions, client)
     if warn and not selection.revisions:
         warn_if_no_keys(client, as_folder(prefix))
     return History(selection.revisions, compacted, selection.unknown)
@@ -210,10 +210,10 @@ def blame(
     Errors: PipelineError if the revision is compacted or does not exist, and the client's errors.
     """
     span, exclusions = _select(prefix, key, exclude)
-    require_matches(exclusions, client, as_folder(prefix), revision)
+    require_matches(exclusions, client, revision)
     done = 0
     for page in StoreReader(client, revision, keys_only=True, stamps=True).pages(*span):
-        yield from (stored for stored in page if stored.key not in exclusions)
+        yield from (stored for stored in page if not exclusions.holds_back(stored.key))
         done += len(page)
         progress("reading", done, None)
     if warn and not done:
@@ -350,9 +350,7 @@ def _replay(
 
 def _revisions(replay: Iterable[list[Event]], exclusions: Exclusions) -> Iterator[Revision]:
     for events in replay:
-        for event in events:
-            exclusions.note_match(event.kv.key)
-        wanted = (event for event in events if event.kv.key not in exclusions)
+        wanted = (event for event in events if not exclusions.holds_back(event.kv.key))
         for number, group in groupby(wanted, lambda event: event.kv.mod_revision):
             yield _summarize(number, list(group))
 

@@ -4,11 +4,10 @@ import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
-from kvnode.pipeline.changes import Change
+from kvnode.pipeline.changes import Change, Origin
 from kvnode.pipeline.errors import OptionError, Problem, SourceError
 from kvnode.pipeline.source.outline import Outline
 from kvnode.pipeline.spool import Spool
@@ -47,12 +46,12 @@ class SourceContents:
     """The files and folders that were named, with links resolved."""
     piped: bool = False
     """Whether a part came from a pipe, whose writer may have failed unnoticed."""
-    exclude: list[str] = field(default_factory=list)
-    """The patterns to exclude that the source's own options set."""
-    max_deletes: int | str | None = None
-    """The limit on deletes that they set."""
-    options: dict[str, Any] = field(default_factory=dict)
-    """The options that its files were read with, named as in .kvnode.yml."""
+    files: list[str] = field(default_factory=list)
+    """The path of each file, by the number that its records have. Other sources have none."""
+    has_slashed_names: bool = False
+    """Whether a setting has a name such as db/host."""
+    overriding_nothing: list[str] = field(default_factory=list)
+    """The files of later layers that set no key of an earlier file."""
     empty_parts: list[Problem] = field(default_factory=list)
     """The problems that --allow-empty excuses."""
     empty_values: dict[bytes, Problem] = field(default_factory=dict)
@@ -62,6 +61,10 @@ class SourceContents:
     def is_empty(self) -> bool:
         """Whether the source has no key, not even one that was left out."""
         return not (self.records.item_count or self.leased or self.excluded)
+
+    def origin_of(self, record: Record) -> Origin | None:
+        """Returns where one of its records is from, if that is a file."""
+        return Origin(self.files[record.file], record.line) if self.files else None
 
     def refuse_empty(self, changes: Iterable[Change]) -> None:
         """Raises SourceError if these changes need --allow-empty."""

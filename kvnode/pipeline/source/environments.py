@@ -14,40 +14,29 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from pathlib import Path, PurePath
-from typing import Any, NamedTuple
+from dataclasses import replace
+from typing import Any
 
 from kvnode.base.errors import command_line_text
+from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder
 from kvnode.pipeline.errors import OptionError, PipelineError, SourceError, one_line, place
 from kvnode.pipeline.keys import Exclusions, printable
-from kvnode.pipeline.source.finding.listing import Root
+from kvnode.pipeline.recorded_past import RecordedPast
+from kvnode.pipeline.source.finding.folder_options import check_confined, with_folder_options
 from kvnode.pipeline.source.finding.search import FileFinder, unreadable
-from kvnode.pipeline.source.options import OPTIONS_FILE, STDIN, Files, PathName, combine
-from kvnode.pipeline.source.options_file import Options, OptionsFile, read_options
-from kvnode.pipeline.source.schema import Schema
+from kvnode.pipeline.source.options import OPTIONS_FILE, STDIN, Files, PathName, ReadOptions
+from kvnode.pipeline.source.options_file import (
+    SHOW_CLUSTER_ID,
+    OptionsFile,
+    Publication,
+    read_options,
+)
+from kvnode.pipeline.source.schema import Schema, with_schema
 
-
-class Arguments(NamedTuple):
-    """The arguments of `plan` that an environment can set too.
-
-    only_layers_override: see `ReadOptions`.
-    """
-
-    prefix: bytes
-    prune: bool
-    override: bool
-    schema: Schema | None
-    only_layers_override: bool = False
-
-    def in_force(self) -> dict[str, Any]:
-        """Returns those that are set and concern the source, named as in .kvnode.yml."""
-        schema = "(given as data)" if isinstance(self.schema, Mapping) else self.schema
-        options = {
-            "override": "between layers" if self.only_layers_override else self.override,
-            "schema": schema and str(schema),
-        }
-        return {name: value for name, value in options.items() if value}
+_OTHER_CLUSTERS = (
+    f"If they are for different clusters, give each its `cluster-id`; {SHOW_CLUSTER_ID}"
+)
 
 
 class Environment:
@@ -55,12 +44,14 @@ class Environment:
 
     `plan` and `validate` take the layers, the prefix and the options from it. An argument that
     contradicts it is an OptionError. Patterns to exclude add up, and each limit on deletes applies.
+    `export`, `plan_revert` and `plan_rollback` take it as their `environment`. If it has a
+    `cluster-id`, all of them raise PipelineError on another cluster.
 
     name: its name in the file.
     directory: the directory of the file.
     options: further options of `Files`, such as `allow_encrypted`.
 
-    Pass these two attributes to `export`, `plan_revert` and `plan_rollback`:
+    It has these attributes:
 
     prefix: the prefix, with a final slash.
     exclude: the patterns to exclude, including those in the .kvnode.yml of a layer.
@@ -74,79 +65,66 @@ class Environment:
         directory = os.fspath(directory)
         finder = FileFinder([], takes_all=False, any_links=bool(options.get("allow_links")))
         environments = _read_file(directory, finder).environments
-        path = _join(directory, OPTIONS_FILE)
+        self._path = _join(directory, OPTIONS_FILE)
         if name not in environments:
             known = ", ".join(environments)
             raise OptionError(
-                one_line(f"{place(path)} has no environment {name!r}; it has {known}")
+                one_line(f"{place(self._path)} has no environment {name!r}; it has {known}")
             )
-        publication, own_options = environments[name]
-        with _as_problem_of(path):
-            layers = [_confined(directory, layer) for layer in publication.layers]
-            self._schema = publication.schema and _confined(directory, publication.schema)
+        own, root = environments[name]
+        with _as_problem_of(self._path):
+            layers = [_confined(directory, layer) for layer in own.layers]
+            self._schema = own.schema and _confined(directory, own.schema)
         _require_layers(layers)
-        self._publication = publication
-        self._layer_options = dict(_read_layer_options(directory, publication.layers))
-        shapes = [each.shape for each in (own_options, *self._layer_options.values())]
-
-        self.name = name
-        self.prefix: bytes = as_folder(publication.prefix)
-        self.exclude: list[str] = [pattern for shape in shapes for pattern in shape.exclude]
-        self.max_deletes = publication.max_deletes
-        self.files = Files(*layers, **options)
-        self.shape = combine(self.files.shape, *shapes)
-        self.root = Root(directory, own_options, finder.links)
-        self._other_prefixes = {
+        self._publication = own
+        self._neighbours = {
             other: as_folder(each.prefix)
             for other, (each, _) in environments.items()
-            if other != name
+            if other != name and own.may_share_cluster(each)
         }
+
+        self.name = name
+        self.prefix: bytes = as_folder(own.prefix)
+        self.files = Files(*layers, **options)
+        stated = ReadOptions(
+            self.prefix,
+            environment=name,
+            layers=own.layers,
+            may_prune=own.prune is not False and self.prefix not in self._neighbours.values(),
+            max_deletes=own.max_deletes,
+            cluster_id=own.cluster_id,
+            root=root,
+            links=(finder.links,),
+        )
+        self.options = with_folder_options(stated, self.files)
+        self.exclude: list[str] = [*map(os.fsdecode, self.options.own_exclude)]
         self._refuse_inner_prefixes()
 
     def __repr__(self) -> str:
         return f"<Environment {self.name} for {printable(self.prefix)}>"
 
-    def check_prefix(self, given: Data) -> None:
-        """Raises OptionError if the caller has given another prefix."""
-        if given and as_folder(given) != self.prefix:
-            raise self._contradiction("--prefix", f"prefix: {printable(self.prefix)}")
+    def narrowed(self, prefix: Data) -> bytes:
+        """Returns the caller's prefix, or else its own. Errors: OptionError if that is outside."""
+        prefix = as_folder(prefix) or self.prefix
+        if not prefix.startswith(self.prefix):
+            raise self._other_prefix()
+        return prefix
 
-    def arguments(
-        self, prefix: Data, prune: bool | None, override: bool | None, schema: Schema | None
-    ) -> Arguments:
-        """Adds the caller's arguments. None means that one is not given. Errors: OptionError."""
-        own = self._publication
-        self.check_prefix(prefix)
-        if schema is not None and self._schema and not _is_same_file(schema, self._schema):
-            raise self._contradiction("--schema", f"schema: {own.schema}")
-        prune = self._switch("prune", prune, own.prune, default=False)
-        if prune:
-            self._refuse_shared_prefix()
-        has_layers = len(own.layers) > 1
-        return Arguments(
-            self.prefix,
-            prune,
-            self._switch("override", override, own.override, default=has_layers),
-            self._schema if schema is None else schema,
-            only_layers_override=has_layers and override is None and own.override is None,
-        )
-
-    def in_force(self) -> dict[str, Any]:
-        """Returns the options that are set, apart from `arguments`, named as in the file."""
-        options = {
-            "layers": [*self._publication.layers],
-            "max-deletes": self.max_deletes,
-            **self.root.options._replace(shape=self.shape).as_written(),
-            "ignore": [*self.root.options.shape.ignore, *self.files.shape.ignore],
-            "options-of-layers": {
-                path: options.as_written() for path, options in self._layer_options.items()
-            },
-        }
-        return {name: value for name, value in options.items() if value not in (None, [], {})}
+    def check_cluster(self, store: Client | RecordedPast) -> None:
+        """Raises PipelineError if it states another cluster. A backup archive is none."""
+        stated = self.options.cluster_id
+        if stated is None or not isinstance(store, Client):
+            return
+        if (actual := store.store_identity().cluster_id) != stated:
+            raise PipelineError(
+                f"the environment {self.name} is for the cluster {stated:x}, but this one has the "
+                f"ID {actual:x}; check --endpoints and the context. A restore can change a "
+                f"cluster's ID; after one, correct `cluster-id` in {place(self._path)}"
+            )
 
     def _refuse_inner_prefixes(self) -> None:
         """Even without `prune`, a rollback would delete the keys of such an environment."""
-        for other, prefix in self._other_prefixes.items():
+        for other, prefix in self._neighbours.items():
             is_inside = prefix != self.prefix and prefix.startswith(self.prefix)
             # Only a pattern for the whole folder matches a key that nobody would write.
             if is_inside and prefix + b"\0/\0" not in Exclusions(self.prefix, self.exclude):
@@ -154,16 +132,15 @@ class Environment:
                 raise OptionError(
                     f"the environment {other} has its prefix inside that of {self.name}, whose "
                     f"prune or rollback would delete its keys; change a prefix, or add "
-                    f"`exclude: ['optional:{folder}**']` to {self.name}"
+                    f"`exclude: ['optional:{folder}**']` to {self.name}. {_OTHER_CLUSTERS}"
                 )
 
     def _refuse_shared_prefix(self) -> None:
-        for other, prefix in self._other_prefixes.items():
+        for other, prefix in self._neighbours.items():
             if prefix == self.prefix:
                 raise OptionError(
                     f"the environment {other} has the same prefix as {self.name}, whose prune "
-                    "would delete its keys; change a prefix. If they are for different clusters, "
-                    f"give each a directory with its own {OPTIONS_FILE}"
+                    f"would delete its keys; change a prefix. {_OTHER_CLUSTERS}"
                 )
 
     def _switch(self, name: str, given: bool | None, own: bool | None, default: bool) -> bool:
@@ -173,12 +150,44 @@ class Environment:
             raise self._contradiction(f"the given `{name}`", f"{name}: {str(own).lower()}")
         return own
 
+    def _other_prefix(self) -> OptionError:
+        return self._contradiction("--prefix", f"prefix: {printable(self.prefix)}")
+
     def _contradiction(self, option: str, setting: str) -> OptionError:
-        path = place(_join(self.root.directory, OPTIONS_FILE))
         return OptionError(
-            f"{option} contradicts {path}, where the environment {self.name} has "
+            f"{option} contradicts {place(self._path)}, where the environment {self.name} has "
             f"`{one_line(setting)}`; check which of them is right"
         )
+
+
+def with_arguments(
+    environment: Environment,
+    prefix: Data,
+    prune: bool | None,
+    override: bool | None,
+    schema: Schema | None,
+) -> ReadOptions:
+    """Returns its options with the caller's, where None means not given. Errors: PipelineError."""
+    own = environment._publication
+    if environment.narrowed(prefix) != environment.prefix:
+        raise environment._other_prefix()
+    if (
+        schema is not None
+        and environment._schema
+        and not _is_same_file(schema, environment._schema)
+    ):
+        raise environment._contradiction("--schema", f"schema: {own.schema}")
+    prune = environment._switch("prune", prune, own.prune, default=False)
+    if prune:
+        environment._refuse_shared_prefix()
+    has_layers = len(own.layers) > 1
+    options = replace(
+        environment.options,
+        prune=prune,
+        override=environment._switch("override", override, own.override, default=has_layers),
+        only_layers_override=has_layers and override is None and own.override is None,
+    )
+    return with_schema(options, environment._schema if schema is None else schema)
 
 
 def environment_names(directory: PathName = ".", *, allow_links: bool = False) -> list[str]:
@@ -189,6 +198,15 @@ def environment_names(directory: PathName = ".", *, allow_links: bool = False) -
     """
     finder = FileFinder([], takes_all=False, any_links=allow_links)
     return [*_read_file(os.fspath(directory), finder).environments]
+
+
+def publications_here(allow_links: bool) -> dict[str, Publication]:
+    """Returns the environments of the current directory, if it has any. Errors: SourceError."""
+    if not os.path.lexists(OPTIONS_FILE):
+        return {}
+    with _as_problem_of(OPTIONS_FILE):
+        file = read_options(OPTIONS_FILE if allow_links else _confined(os.curdir, OPTIONS_FILE))
+    return {name: publication for name, (publication, _) in file.environments.items()}
 
 
 def _read_file(directory: str, finder: FileFinder) -> OptionsFile:
@@ -221,18 +239,6 @@ def _require_layers(paths: list[str]) -> None:
                 )
 
 
-def _read_layer_options(directory: str, layers: tuple[str, ...]) -> Iterator[tuple[str, Options]]:
-    """Yields the options of each layer's own file, with its path below the directory."""
-    for layer in layers:
-        folder = layer if os.path.isdir(_join(directory, layer)) else os.path.dirname(layer)
-        name = os.path.normpath(os.path.join(folder, OPTIONS_FILE))
-        path = _join(directory, name)
-        if name != OPTIONS_FILE and os.path.lexists(path):
-            with _as_problem_of(path):
-                options = read_options(_confined(directory, name)).options
-            yield name, options
-
-
 def _join(directory: str, name: str) -> str:
     """Leaves out a needless ./ at the start. A layer named - is a file, and not standard input."""
     return name if directory == os.curdir and name != STDIN else os.path.join(directory, name)
@@ -240,16 +246,8 @@ def _join(directory: str, name: str) -> str:
 
 def _confined(directory: str, name: str) -> str:
     """Returns the path of a name in the file. Errors: PipelineError if it leads elsewhere."""
-    path = _join(directory, name)
-    top, target = Path(os.path.realpath(directory)), Path(os.path.realpath(path))
-    is_written_below = not os.path.isabs(name) and os.pardir not in PurePath(name).parts
-    is_below = target.is_relative_to(top) and ".git" not in target.relative_to(top).parts
-    if not (is_written_below and is_below):
-        raise PipelineError(
-            f"{name} must be a relative path that stays below {place(directory)} and outside .git, "
-            "also through links; move what it names there"
-        )
-    return path
+    check_confined(directory, name)
+    return _join(directory, name)
 
 
 def _is_same_file(schema: Schema, path: str) -> bool:

@@ -3,57 +3,44 @@
 import os
 from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
-from typing import Any
 
-from kvnode.pipeline.errors import Problem
-from kvnode.pipeline.formats.detection import SETTINGS
+from kvnode.pipeline.errors import Problem, place
 from kvnode.pipeline.formats.reading import Allowance
-from kvnode.pipeline.formats.spring_profiles import is_for_another_profile, profile_of_file
-from kvnode.pipeline.keys import patterns_below
 from kvnode.pipeline.selection import OPTIONAL, nothing_selected
 from kvnode.pipeline.source.contents import SourceContents
-from kvnode.pipeline.source.finding.listing import Listing, Root, list_files
+from kvnode.pipeline.source.finding.listing import Listing, list_files
 from kvnode.pipeline.source.finding.search import Found, unreadable
+from kvnode.pipeline.source.ignoring import ignore_pattern
 from kvnode.pipeline.source.options import NO_OPTIONS, OPTIONS_FILE, STDIN, Files, ReadOptions
-from kvnode.pipeline.source.options_file import Options
 from kvnode.pipeline.source.parsed_files import parse_files
 from kvnode.pipeline.source.parsing.file_parser import EXTRACT_ROWS
-from kvnode.pipeline.source.problems import FatalProblem, SourceFile
+from kvnode.pipeline.source.problems import FatalProblem
 from kvnode.pipeline.source.stages import Part, collect, finish
 
 _NO_KEYS = "it has no keys, as after a failed command, so repair it"
-_NO_KEYS_IN_JSON = f"{_NO_KEYS}; if it is a setting that is only [], rename it to end in .yml"
 _NO_ROWS = "it has no rows; if that is intended, add --allow-empty"
 _EMPTY_VALUE = (
     "it is empty, and would replace a value that is not; if that is intended, add --allow-empty"
 )
 
 
-def read_files(files: Files, options: ReadOptions, root: Root | None = None) -> SourceContents:
-    """`root` is given if the files are an environment's layers.
-
-    Errors: SourceError, PipelineError, OSError.
-    """
-    listing = list_files(files, options, root)
-    options = replace(options, shape=listing.shape, allow_encrypted=files.allow_encrypted)
+def read_files(files: Files, options: ReadOptions) -> SourceContents:
+    """`options` must be resolved for these files. Errors: SourceError, PipelineError, OSError."""
+    listing = list_files(files, options)
     allowance = Allowance()
     readable = [found for found in listing.files if not found.refusal]
     collected = collect(parse_files(readable, files, options, allowance), options, allowance)
-    listing.links.check_unchanged()
-    if root:
-        root.links.check_unchanged()
+    for links in (*options.links, listing.links):
+        links.check_unchanged()
 
-    problems = [*listing.problems, *_refused_files(listing)]
+    problems = [*listing.problems, *_refused_files(listing, options)]
     empty_parts = []
     if options.prune or options.override:
         for found, part in zip(readable, collected.parts, strict=True):
             if _is_empty_table(part):
                 empty_parts.append(Problem(part.file.path, 0, _NO_ROWS))
             elif _is_keyless(part, options):
-                cause = _NO_KEYS_IN_JSON if part.file.format == "json" else _NO_KEYS
-                reason = f"{cause}; {listing.how_to_ignore(found)}"
-                problems.append(FatalProblem(part.file.path, 0, reason))
+                problems.append(FatalProblem(part.file.path, 0, _explain_keyless(found, part)))
 
     # What an invalid file has is unknown, so its problem is the one to report.
     if not problems and (options.skip_invalid or not collected.problems):
@@ -66,36 +53,25 @@ def read_files(files: Files, options: ReadOptions, root: Root | None = None) -> 
         contents,
         paths=[os.path.realpath(path) for path in listing.paths if path != STDIN],
         piped=listing.is_piped,
-        exclude=_patterns_to_exclude(listing, collected.files, options),
-        options=_options_in_force(listing),
+        files=[file.path for file in collected.files],
         empty_parts=empty_parts,
         empty_values=_empty_values(contents, readable) if files.format == "files" else {},
     )
 
 
-def _options_in_force(listing: Listing) -> dict[str, Any]:
-    """Returns the options for all files, and what each folder's .kvnode.yml sets."""
-    of_folders = {
-        os.path.join(path, OPTIONS_FILE): written
-        for path, folder in listing.folders.items()
-        if (written := Options(folder.options, folder.file_options.by_pattern).as_written())
-    }
-    options = Options(listing.shape).as_written()
-    return options | {"options-of-layers": of_folders} if of_folders else options
-
-
-def _refused_files(listing: Listing) -> Iterator[Problem]:
+def _refused_files(listing: Listing, options: ReadOptions) -> Iterator[Problem]:
     for found in listing.files:
         if found.refusal:
-            yield unreadable(found.path, f"{found.refusal}; {listing.how_to_ignore(found)}")
+            advice = listing.how_to_ignore(found, options)
+            yield unreadable(found.path, f"{found.refusal}; {advice}")
 
 
 def _files_of_other_profiles(files: list[Found]) -> Iterator[Problem]:
     """Among several named files, application-prod.yml would give its values to the profile dev."""
     for found in files if len(files) > 1 else ():
-        if not found.name and is_for_another_profile(found.path, found.shape.profiles):
+        if found.profile and not (found.name or found.profile in found.shape.profiles):
             reason = (
-                f"it is for the profile {profile_of_file(found.path)}, which is not chosen; "
+                f"it is for the profile {found.profile}, which is not chosen; "
                 "don't name it, or add that profile to --documents"
             )
             yield FatalProblem(found.path, 0, reason)
@@ -112,7 +88,23 @@ def _is_keyless(part: Part, options: ReadOptions) -> bool:
     A prune would delete them, and an earlier layer's defaults would replace their values.
     """
     is_refused_anyway = not part.file.format or (part.problems and not options.skip_invalid)
-    return not (part.has_keys or is_refused_anyway)
+    is_excused = part.has_only_comments and (part.file.shape or NO_OPTIONS).allow_comments_only
+    return not (part.has_keys or is_refused_anyway or is_excused)
+
+
+def _explain_keyless(found: Found, part: Part) -> str:
+    """It never advises a pattern to ignore, which would also hide the keys that the file gains."""
+    if not os.path.isfile(found.path):
+        return _NO_KEYS
+    advice = [_NO_KEYS, "if it should have none, delete it"]
+    if part.file.format == "json":
+        advice.append("if it is a setting that is only [], rename it to end in .yml")
+    if part.has_only_comments:
+        pattern = OPTIONAL + ignore_pattern(found.name or os.path.basename(found.path))
+        options = place(os.path.join(found.folder or os.path.dirname(found.path), OPTIONS_FILE))
+        entry = f"files: {{'{pattern}': {{allow-comments-only: true}}}}"
+        advice.append(f"to keep it with only comments, add `{entry}` to {options}")
+    return "; ".join(advice)
 
 
 def _empty_values(contents: SourceContents, files: list[Found]) -> dict[bytes, Problem]:
@@ -140,38 +132,9 @@ def _require_profiles(files: Files, listing: Listing, parts: list[Part]) -> None
     needs_none = not (known or files.shape.profiles or listing.is_whole)
     if needs_none or not parts:
         return
-    of_files = {profile_of_file(part.file.path) for part in parts}
+    of_files = {part.file.profile for part in parts}
     for profile in dict.fromkeys(name for found in listing.files for name in found.shape.profiles):
         if profile not in known and profile not in of_files:
             others = ", ".join(sorted(known)) or "none"
             explanation = f"no document is for the profile {profile}; the source has {others}"
             raise nothing_selected("--documents", explanation)
-
-
-def _patterns_to_exclude(
-    listing: Listing, files: list[SourceFile], options: ReadOptions
-) -> list[str]:
-    """A folder's patterns are written for the keys of the whole folder.
-
-    A named file need not have those keys, unless it is to prune. And its keys lack its name, so for
-    db.yml, the pattern db/pw must also exclude pw.
-    """
-    named_settings = [
-        file.path
-        for file in files
-        if not file.name
-        and file.format in SETTINGS
-        and (file.shape or NO_OPTIONS).file_names is not False
-    ]
-    patterns = []
-    for path, folder in listing.folders.items():
-        stems = [Path(file).stem for file in named_settings if os.path.dirname(file) == path]
-        for pattern in folder.options.exclude:
-            bare = pattern.removeprefix(OPTIONAL)
-            shorter = {
-                rest for stem in stems for rest in patterns_below(stem, bare, options.prefix)
-            }
-            may_be_unused = shorter or not (listing.is_whole or options.prune)
-            patterns.append(OPTIONAL + bare if may_be_unused else pattern)
-            patterns += [OPTIONAL + rest for rest in sorted(shorter - {bare})]
-    return patterns

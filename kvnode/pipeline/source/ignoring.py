@@ -53,22 +53,23 @@ class PathPatterns:
 class IgnoreRules:
     """The patterns for one folder. Errors, also of `ignores`: PipelineError.
 
-    outer: the rules of a folder above, which decide if none of `patterns` matches.
-    start: this folder's path below that one.
+    outer: the rules of folders above, each with what precedes a path for it. They decide if none
+        of `patterns` matches.
     """
 
     def __init__(
-        self, patterns: Sequence[str], outer: IgnoreRules | None = None, start: str = ""
+        self, patterns: Sequence[str], outer: Sequence[tuple[IgnoreRules, str]] = ()
     ) -> None:
         self._patterns = PathPatterns([text.removeprefix(OPTIONAL) for text in patterns], "ignore")
         self._outer = outer
-        self._start = start
         self._used: set[str] = set()
         self.ignored: list[str] = []
 
     def ignores(self, path: str) -> bool:
         """`path` is below the folder. A folder's path ends with a slash."""
-        is_ignored = self._outer is not None and self._outer.ignores(self._start + path)
+        is_ignored = False
+        for rules, start in self._outer:  # each notes which of its patterns are used
+            is_ignored |= rules.ignores(start + path)
         if matching := self._patterns.matching(path):
             self._used.update(matching)
             is_ignored = not matching[-1].startswith("!")

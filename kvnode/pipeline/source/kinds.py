@@ -1,7 +1,8 @@
 """The kinds of source: files, another store, and the keys and values of a Python program.
 
-`read_source` reads any of them into sorted records, each a key with its value. It reads and checks
-the whole source first, so that a mistake in the last file stops an import before its first write.
+`resolve` finds the options of any of them. `read_source` then reads it into sorted records, each a
+key with its value. It reads and checks the whole source first, so that a mistake in the last file
+stops an import before its first write.
 """
 
 from __future__ import annotations
@@ -10,13 +11,11 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from itertools import chain, islice
 from typing import Any
 
-from kvnode.base.limits import REQUEST_BYTES_DEFAULT
-from kvnode.base.progress import Progress, no_progress
-from kvnode.base.text.short_repr import fields_repr
+from kvnode.base.progress import Progress
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, as_folder, prefix_range
@@ -24,27 +23,30 @@ from kvnode.client.results import KeyValue
 from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
 from kvnode.pipeline.formats.reading import Allowance, Row
 from kvnode.pipeline.keys import Exclusions
-from kvnode.pipeline.prefix_counts import empty_prefix, require_matches
+from kvnode.pipeline.prefix_counts import empty_prefix
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source import python_data
 from kvnode.pipeline.source.arrow_table import Table, read_table
 from kvnode.pipeline.source.contents import Record, SourceContents
 from kvnode.pipeline.source.decoding.text import Text
-from kvnode.pipeline.source.environments import Arguments, Environment
+from kvnode.pipeline.source.environments import Environment, with_arguments
 from kvnode.pipeline.source.file_sets import read_files
+from kvnode.pipeline.source.finding.folder_options import with_folder_options
 from kvnode.pipeline.source.options import (
     NO_OPTIONS,
     Files,
     PathName,
     ReadOptions,
     Shape,
+    combine,
     make_shape,
 )
 from kvnode.pipeline.source.parsed_files import ParsedFile, parse_documents
 from kvnode.pipeline.source.problems import SourceFile
 from kvnode.pipeline.source.records.rows import Batch, batches_of
-from kvnode.pipeline.source.schema import Schema, load_schema
+from kvnode.pipeline.source.schema import Schema, with_schema
 from kvnode.pipeline.source.stages import collect, finish
+from kvnode.pipeline.spool import Spool, key_of
 from kvnode.pipeline.store_reader import open_reader
 
 
@@ -75,27 +77,62 @@ Source = (
 """The input of `plan` and `validate`: files, a table, a prefix of a store, or data in memory."""
 
 
+def resolve(
+    source: Source,
+    *,
+    prefix: Data = "",
+    prune: bool | None = None,
+    override: bool | None = None,
+    schema: Schema | None = None,
+    shape: Shape = NO_OPTIONS,
+) -> tuple[Source, ReadOptions]:
+    """Joins these arguments of `plan` with the source's own options. It reads no data.
+
+    Returns the source too, because paths become `Files`, and an iterator has been started.
+    Errors: TypeError, PipelineError, OSError.
+    """
+    switches = {"prune": prune, "override": override}
+    check_switches(**{name: value for name, value in switches.items() if value is not None})
+    if isinstance(source, Environment):
+        options = with_arguments(source, prefix, prune, override, schema)
+        return source.files, replace(options, shape=combine(options.shape, shape))
+    if isinstance(source, Store) and (shape != NO_OPTIONS or override):
+        raise OptionError(
+            "a store is copied as it is, so leave out override, exact, lists and json_depth"
+        )
+    source = _with_paths_as_files(source)
+    given = ReadOptions(as_folder(prefix), shape=shape, override=bool(override), prune=bool(prune))
+    options = with_schema(given, schema)
+    return source, with_folder_options(options, source) if isinstance(source, Files) else options
+
+
 def shape_of(exact: bool, lists: str | None, json_depth: int | None) -> Shape:
     """Checks these arguments of `plan`. Errors: TypeError, OptionError."""
     check_switches(exact=exact)
     return make_shape({"exact": exact or None, "lists": lists, "json-depth": json_depth})
 
 
-def arguments_for(
-    source: Source, prefix: Data, prune: bool | None, override: bool | None, schema: Schema | None
-) -> Arguments:
-    """Completes these arguments of `plan`. Errors: TypeError, OptionError."""
-    switches = {"prune": prune, "override": override}
-    check_switches(**{name: value for name, value in switches.items() if value is not None})
-    if isinstance(source, Environment):
-        return source.arguments(prefix, prune, override, schema)
-    return Arguments(as_folder(prefix), bool(prune), bool(override), schema)
+def _with_paths_as_files(source: Source) -> Source:
+    """Errors: TypeError."""
+    if isinstance(source, Store | Environment | Table | Files | Mapping):
+        return source
+    if isinstance(source, str | os.PathLike):
+        return Files(source)
+    if isinstance(source, Data):  # empty bytes would pass for an empty list
+        raise TypeError("a source can't be bytes: give a path as a str, or a mapping of keys")
+    python_data.refuse_data_frame(source)
+    items: Iterator[Any] = iter(source)
+    first = [*islice(items, 1)]
+    if first and isinstance(first[0], str | os.PathLike):
+        return Files(*first, *items)
+    return chain(first, items)
 
 
 def read_source(source: Source, exclusions: Exclusions, options: ReadOptions) -> SourceContents:
     """Reads and checks a whole source. Errors: SourceError, PipelineError, OSError.
 
-    exclusions: only a store leaves these keys out.
+    source, options: as `resolve` has returned them.
+    exclusions: only a store leaves these keys out. For the others, call `hold_back`.
     """
     with suppress(MemoryError):  # the memory is free again only after this block
         return _read(source, exclusions, options)
@@ -105,51 +142,16 @@ def read_source(source: Source, exclusions: Exclusions, options: ReadOptions) ->
     )
 
 
-@dataclass(frozen=True)
-class Validated:
-    """The result of `validate`: the number of `keys`, and `notes` for a summary."""
-
-    keys: int
-    warnings: list[str] = field(default_factory=list)
-    """It is empty, because a source is either valid or refused."""
-    notes: list[str] = field(default_factory=list)
-
-    def __repr__(self) -> str:
-        return fields_repr(self, vars(self))
-
-
-def validate(
-    source: Source,
-    *,
-    prefix: Data = "",
-    schema: Schema | None = None,
-    override: bool | None = None,
-    exact: bool = False,
-    lists: str | None = None,
-    json_depth: int | None = None,
-    max_record_bytes: int = REQUEST_BYTES_DEFAULT,
-    progress: Progress = no_progress,
-) -> Validated:
-    """Checks a source without a server. With the format `files`, it parses each file by extension.
-
-    The parameters are those of `plan`. Errors: SourceError with all problems, PipelineError,
-    OSError.
-    """
-    arguments = arguments_for(source, prefix, None, override, schema)
-    prefix, prune, override, schema, only_layers_override = arguments
-    options = ReadOptions(
-        prefix,
-        max_record_bytes,
-        progress,
-        shape_of(exact, lists, json_depth),
-        override=override,
-        only_layers_override=only_layers_override,
-        prune=prune,
-        checks_files=True,
-        schema=load_schema(schema),
-    )
-    contents = read_source(source, Exclusions(prefix, ()), options)
-    return Validated(contents.records.item_count, notes=contents.notes)
+def hold_back(contents: SourceContents, exclusions: Exclusions) -> SourceContents:
+    """Returns a source without its excluded keys. Errors: those of `Exclusions.holds_back`."""
+    if not exclusions.patterns:
+        return contents
+    records, excluded = Spool(list[Record]), [*contents.excluded]
+    for page in contents.records.pages():
+        held_back = dict.fromkeys(filter(exclusions.holds_back, map(key_of, page)))
+        records.extend([record for record in page if record.key not in held_back])
+        excluded += held_back
+    return replace(contents, records=records, excluded=excluded)
 
 
 def is_nested(data: Mapping[Any, Any], exact: bool) -> bool:
@@ -160,10 +162,9 @@ def is_nested(data: Mapping[Any, Any], exact: bool) -> bool:
 def read_store(
     store: Store, exclusions: Exclusions, prefix: bytes, progress: Progress
 ) -> SourceContents:
-    """Like `read_keys`, but the prefix and the patterns must select keys. Errors: OptionError."""
+    """Like `read_keys`, but the prefix must have keys. Errors: OptionError."""
     contents = read_keys(store, exclusions, prefix, progress)
     _require_keys(store, contents, prefix)
-    require_matches(exclusions, store.client, prefix)
     return contents
 
 
@@ -174,41 +175,20 @@ def read_keys(
     return _read_store(store, exclusions, ReadOptions(prefix, sys.maxsize, progress))
 
 
-def _read(source: Source, exclusions: Exclusions, options: ReadOptions) -> SourceContents:
+def _read(source: Any, exclusions: Exclusions, options: ReadOptions) -> SourceContents:
     if isinstance(source, Store):
-        if options.shape != NO_OPTIONS:
-            raise OptionError(
-                "a store is copied as it is, so leave out exact, lists and json_depth"
-            )
         contents = _read_store(source, exclusions, replace(options, record_bytes_max=sys.maxsize))
         _require_keys(source, contents, options.prefix)
         return contents
-    if isinstance(source, Environment):
-        contents = read_files(source.files, options, source.root)
-        return replace(
-            contents,
-            exclude=source.exclude,
-            max_deletes=source.max_deletes,
-            options=source.in_force(),
-        )
     if isinstance(source, Table):
         return read_table(source, options)
     if isinstance(source, Files):
         return read_files(source, options)
-    if isinstance(source, str | os.PathLike):
-        return read_files(Files(source), options)
-    if isinstance(source, Data):  # empty bytes would pass for an empty list
-        raise TypeError("a source can't be bytes: give a path as a str, or a mapping of keys")
-    if isinstance(source, Mapping):
-        if is_nested(source, bool(options.shape.exact)):
-            return _read_nested(source, options)
-        return _read_pairs(source.items(), options)
-    python_data.refuse_data_frame(source)
-    items: Iterator[Any] = iter(source)
-    first = [*islice(items, 1)]
-    if first and isinstance(first[0], str | os.PathLike):
-        return read_files(Files(*first, *items), options)
-    return _read_pairs(chain(first, items), options)
+    if not isinstance(source, Mapping):
+        return _read_pairs(source, options)
+    if is_nested(source, bool(options.shape.exact)):
+        return _read_nested(source, options)
+    return _read_pairs(source.items(), options)
 
 
 def _read_nested(data: Mapping[Any, Any], options: ReadOptions) -> SourceContents:
@@ -239,7 +219,7 @@ def _read_store(store: Store, exclusions: Exclusions, options: ReadOptions) -> S
             if stored.lease:
                 leased.append(key)
             # An empty key is never excluded, so that it is reported.
-            elif exclusions.patterns and key and key in exclusions:
+            elif exclusions.patterns and key and exclusions.holds_back(key):
                 excluded.append(key)
             else:
                 records.append(Record(key, stored.value, 0, 0, 0, stored.metadata))
@@ -248,7 +228,7 @@ def _read_store(store: Store, exclusions: Exclusions, options: ReadOptions) -> S
     batches = map(batch_of, reader.prefetched_pages(*prefix_range(prefix)))
     parsed = ParsedFile(SourceFile(0, "<store>"), batches=batches)
     contents = _read_one(parsed, options, Allowance())
-    for key in chain(leased, excluded):
+    for key in leased:
         exclusions.note_match(key)
     return replace(
         contents,

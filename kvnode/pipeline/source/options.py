@@ -1,18 +1,20 @@
 """The options of a source. Those that decide which keys its files become are its *shape*.
 
-A shape comes from flags, and from the file .kvnode.yml, which `options_file` reads.
+Options come from the caller, and from files named .kvnode.yml, which `options_file` reads. Before
+any data is read, `resolving` joins them all into one `ReadOptions`, which then never changes.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 
+from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.progress import Progress, no_progress
 from kvnode.client.recipes.key_codec import Codec
 from kvnode.pipeline.errors import OptionError, check_switches
@@ -23,10 +25,12 @@ from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.pattern_limits import check_size
 from kvnode.pipeline.source import python_data
 from kvnode.pipeline.source.decoding.text import check_encoding
+from kvnode.pipeline.source.finding.swapped_links import SourceLinks
 from kvnode.pipeline.source.ignoring import IgnoreRules
 
 OPTIONS_FILE = ".kvnode.yml"
 STDIN = "-"
+STDIN_NAME = "<stdin>"
 PathName = str | os.PathLike[str]
 """The path of a file or a directory."""
 
@@ -48,6 +52,7 @@ class Shape(
     inline_comments: bool | None = None
     ignore: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()  # as for `plan`; only OPTIONS_FILE sets it
+    allow_comments_only: bool | None = None  # only an entry of `files` sets it
 
     @property
     def has_numbered_lists(self) -> bool:
@@ -122,31 +127,101 @@ def combine(first: Shape, *others: Shape) -> Shape:
     return first
 
 
+class Options(NamedTuple):
+    """What one .kvnode.yml says, for all files and by pattern for some. `path` is that file's."""
+
+    shape: Shape = NO_OPTIONS
+    files: dict[str, Shape] = {}  # noqa: RUF012
+    path: str = ""
+
+    @property
+    def directory(self) -> str:
+        """The directory at which its patterns of files start."""
+        return os.path.dirname(self.path) or os.curdir
+
+    def start_of(self, folder: str) -> str:
+        """Returns a folder's path below `directory` with a final slash, or "" for that itself."""
+        below = os.path.relpath(folder or os.curdir, self.directory)
+        return "" if below == os.curdir else f"{below}/"
+
+    def as_written(self) -> dict[str, Any]:
+        """Returns the options that are set, named as in the file."""
+        written: dict[str, Any] = msgspec.to_builtins(self.shape)
+        return written | ({"files": msgspec.to_builtins(self.files)} if self.files else {})
+
+
 @dataclass(frozen=True)
 class ReadOptions:
-    """The arguments of `plan` that concern any source.
+    """All options of an import. `in_force` is their printed form.
 
+    shape: for all files. Each file adds what the patterns of `root` and `folders` give it.
     only_layers_override: with `override`, a key that one file, or the tables of one layer, give
         twice is still an error.
     prune: the keys that the source lacks will be deleted.
+    may_prune: whether the environment allows the caller to ask for that.
+    check_row_count: gets the number of rows that a file declares, before they are read.
     checks_files: parse a file even if it is stored as one value.
-    schema: the validator of a JSON Schema, or None.
+    schema, schema_name: the validator of a JSON Schema or None, and where it is from.
     allow_encrypted: accept settings whose values are ciphertext.
     single_values: see `Layout`.
+    exclude, own_exclude: the patterns of the caller, and those of all files .kvnode.yml.
+    environment, layers, max_deletes, cluster_id, root: an environment's name and its options.
+    folders: for each source folder and each named file's folder, the patterns of the .kvnode.yml
+        files above it, and last its own options.
+    links: those that led to all these files. Check them after the last file of data is read.
     """
 
     prefix: bytes
-    record_bytes_max: int
+    record_bytes_max: int = REQUEST_BYTES_DEFAULT
     progress: Progress = no_progress
     shape: Shape = NO_OPTIONS
     override: bool = False
     only_layers_override: bool = False
     prune: bool = False
+    may_prune: bool = True
+    skip_existing: bool = False
     skip_invalid: bool = False
+    check_row_count: Callable[[int], None] | None = None
     checks_files: bool = False
     schema: Any = None
+    schema_name: str = ""
     allow_encrypted: bool = True
     single_values: frozenset[bytes] = frozenset()
+    exclude: tuple[bytes, ...] = ()
+    own_exclude: tuple[bytes, ...] = ()
+    environment: str = ""
+    layers: tuple[str, ...] = ()
+    max_deletes: int | str | None = None
+    cluster_id: int | None = None
+    root: Options | None = None
+    folders: Mapping[str, tuple[Options, ...]] = field(default_factory=dict)
+    links: tuple[SourceLinks, ...] = ()
+
+    def exclusions(self) -> Exclusions:
+        """Returns all patterns to exclude. None of them has noted a match yet."""
+        return Exclusions(self.prefix, self.exclude + self.own_exclude)
+
+    def in_force(self) -> dict[str, Any]:
+        """Returns the options that are set, named as in .kvnode.yml or as flags."""
+        for_all = msgspec.structs.replace(self.shape, exclude=())
+        of_folders = (each for folder in self.folders.values() for each in folder)
+        options = {
+            "environment": self.environment or None,
+            "cluster-id": self.cluster_id and f"{self.cluster_id:x}",
+            "prefix": self.prefix.decode(errors="backslashreplace") or None,
+            "prune": self.prune or None,
+            "skip-existing": self.skip_existing or None,
+            "exclude": [each.decode(errors="backslashreplace") for each in self.exclusions().bare],
+            "override": "between layers" if self.only_layers_override else self.override or None,
+            "schema": self.schema_name or None,
+            "layers": [*self.layers],
+            "max-deletes": self.max_deletes,
+            **Options(for_all, self.root.files if self.root else {}).as_written(),
+            "options-of-layers": {
+                each.path: written for each in of_folders if (written := each.as_written())
+            },
+        }
+        return {name: value for name, value in options.items() if value not in (None, [], {})}
 
     @cached_property
     def layout(self) -> Layout:

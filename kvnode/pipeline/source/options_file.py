@@ -24,9 +24,10 @@ from kvnode.pipeline.errors import OptionError, PipelineError, one_line
 from kvnode.pipeline.formats import tree
 from kvnode.pipeline.formats.tree import MAP, Node
 from kvnode.pipeline.source.ignoring import PathPatterns
-from kvnode.pipeline.source.options import NO_OPTIONS, Shape, convert, make_shape, overlay
+from kvnode.pipeline.source.options import NO_OPTIONS, Options, Shape, convert, make_shape, overlay
 from kvnode.pipeline.source.parsing.settings import read_map
 
+SHOW_CLUSTER_ID = "`kvnode endpoint status -w fields` shows it as ClusterID"
 _LAYERS_MAX = 100
 _FILE_OPTIONS = (
     "file-names",
@@ -35,22 +36,14 @@ _FILE_OPTIONS = (
     "value-field",
     "encoding",
     "inline-comments",
+    "allow-comments-only",
 )
 """These say how one file is read. The others decide the layout, which a prefix has only one of."""
+_GENERAL_OPTIONS = [
+    name for name in Shape.__struct_encode_fields__ if name != "allow-comments-only"
+]
 _NAME = re.compile(r"\w[\w.-]{0,99}", re.ASCII)
 _Text = Annotated[str, msgspec.Meta(min_length=1, pattern=r"\A[^\x00-\x1f]*\Z")]
-
-
-class Options(NamedTuple):
-    """The options for all files, and those for some, by their patterns and in order."""
-
-    shape: Shape = NO_OPTIONS
-    files: dict[str, Shape] = {}  # noqa: RUF012
-
-    def as_written(self) -> dict[str, Any]:
-        """Returns the options that are set, named as in the file."""
-        written: dict[str, Any] = msgspec.to_builtins(self.shape)
-        return written | ({"files": msgspec.to_builtins(self.files)} if self.files else {})
 
 
 class Publication(msgspec.Struct, rename="kebab", frozen=True):
@@ -62,6 +55,11 @@ class Publication(msgspec.Struct, rename="kebab", frozen=True):
     override: bool | None = None
     max_deletes: int | str | None = None
     schema: _Text | None = None
+    cluster_id: int | None = None
+
+    def may_share_cluster(self, other: Publication) -> bool:
+        """Returns False only if both state their clusters, and those differ."""
+        return len({self.cluster_id, other.cluster_id} - {None}) < 2
 
 
 class OptionsFile(NamedTuple):
@@ -79,7 +77,7 @@ def read_options(path: str) -> OptionsFile:
     """Errors: PipelineError, OSError."""
     entries = dict(read_map(path, "yaml").value)
     named = _entries(entries.pop("environments", None), "environments")
-    options = _options(entries, also_known=("environments",))
+    options = _options(entries, also_known=("environments",))._replace(path=path)
     environments = {}
     for name, node in named.items():
         try:
@@ -94,11 +92,14 @@ def _environment(name: str, node: Node, shared: Options) -> tuple[Publication, O
         raise OptionError("a name consists of letters, digits, _, . and -")
     entries = _entries(node, "an environment")
     names = Publication.__struct_encode_fields__
-    values = _values({option: entries.pop(option) for option in names if option in entries})
+    nodes = {option: entries.pop(option) for option in names if option in entries}
+    values = _values(nodes)
     own = _options(entries, also_known=names)
     for option, value in values.items():
         if value is None:  # a template may have left it blank, and then it would check nothing
             raise OptionError(f"{option} has no value; give one, or remove the line")
+    if "cluster-id" in nodes:
+        values["cluster-id"] = _cluster_id(nodes["cluster-id"].value)
     publication = convert(values, Publication)
     if publication.max_deletes is not None:
         try:
@@ -108,12 +109,22 @@ def _environment(name: str, node: Node, shared: Options) -> tuple[Publication, O
     files = {pattern: shape for pattern, shape in shared.files.items() if pattern not in own.files}
     for pattern, shape in own.files.items():
         files[pattern] = overlay(shared.files.get(pattern, NO_OPTIONS), shape)
-    return publication, Options(overlay(shared.shape, own.shape), files)
+    return publication, Options(overlay(shared.shape, own.shape), files, shared.path)
+
+
+def _cluster_id(written: object) -> int:
+    """Most commands print the ID in hexadecimal, but JSON has it as a longer, decimal number."""
+    text = written if isinstance(written, str) else ""
+    if re.fullmatch(r"(0x)?[0-9a-fA-F]{1,16}", text) and int(text, 16):
+        return int(text, 16)
+    if re.fullmatch(r"[1-9][0-9]{16,19}", text) and int(text) < 1 << 64:
+        return int(text)
+    raise OptionError(f"cluster-id must be an ID such as cdf818194e3a8c32; {SHOW_CLUSTER_ID}")
 
 
 def _options(entries: dict[str, Node], also_known: tuple[str, ...]) -> Options:
     """`also_known` are the names that the caller has taken out of `entries`."""
-    _refuse_unknown(entries, (*also_known, "files", *Shape.__struct_encode_fields__))
+    _refuse_unknown(entries, (*also_known, "files", *_GENERAL_OPTIONS))
     files = {}
     for pattern, node in _entries(entries.pop("files", None), "files").items():
         try:

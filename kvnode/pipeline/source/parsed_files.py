@@ -5,6 +5,7 @@ the prefix. A file that is named by itself gives only port.
 """
 
 import os
+import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
@@ -15,12 +16,12 @@ from typing import NamedTuple
 from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats import detection, jsonl, tree
 from kvnode.pipeline.formats.reading import Allowance, FormatError, Row
-from kvnode.pipeline.formats.spring_profiles import choose_documents, is_for_another_profile
+from kvnode.pipeline.formats.spring_profiles import choose_documents
 from kvnode.pipeline.formats.tree import LIST, MAP, NULL, Node
 from kvnode.pipeline.source.decoding.content import Content, read_content
 from kvnode.pipeline.source.decoding.text import Text
 from kvnode.pipeline.source.finding.search import Found, unreadable
-from kvnode.pipeline.source.options import STDIN, Files, ReadOptions, Shape
+from kvnode.pipeline.source.options import STDIN, STDIN_NAME, Files, ReadOptions, Shape
 from kvnode.pipeline.source.parsing.file_parser import FileParser
 from kvnode.pipeline.source.parsing.invisible_characters import check_name
 from kvnode.pipeline.source.parsing.settings import parse_settings
@@ -34,6 +35,7 @@ from kvnode.pipeline.source.problems import (
 )
 from kvnode.pipeline.source.records.rows import Batch, batches_of
 
+_COMMENT_SIGNS = {"yaml": "#", "toml": "#", "env": "#", "ini": "#;", "properties": "#!"}
 _MERGE_SECTIONS = "the second would drop the keys below the first, so merge them, or remove one"
 
 
@@ -56,6 +58,7 @@ class ParsedFile:
     profiles: the Spring profiles that its documents name.
     has_entries: whether its settings state a name, be it only for another profile.
     whole_tree: with the format `files`, what a schema checks in place of the file's text.
+    has_only_comments: whether it is a file of settings with at least one comment, and no more.
     """
 
     file: SourceFile
@@ -65,6 +68,7 @@ class ParsedFile:
     profiles: frozenset[str] = frozenset()
     has_entries: bool = False
     whole_tree: Node | None = None
+    has_only_comments: bool = False
 
 
 def parse_files(
@@ -78,8 +82,8 @@ def parse_files(
         return FileParser(files, own_options), own_options
 
     for number, found in enumerate(found_files):
-        path = "<stdin>" if found.path == STDIN else found.path
-        file = SourceFile(number, path, found.name, shape=found.shape)
+        path = STDIN_NAME if found.path == STDIN else found.path
+        file = SourceFile(number, path, found.name, shape=found.shape, profile=found.profile)
         parser, own_options = reading_of(found.shape)
         with ExitStack() as stack:
             try:
@@ -119,7 +123,7 @@ def parse_documents(
 ) -> ParsedFile:
     """Parses a file of settings. Errors: FormatError if it can't be decoded."""
     shape = options.shape
-    stem = "" if shape.file_names is False else file.name.rpartition(".")[0].removesuffix("/")
+    stem = "" if shape.file_names is False else file.stem
     folders = tuple(stem.split("/")) if stem else ()
     problems: list[Problem] = []
     try:
@@ -127,10 +131,9 @@ def parse_documents(
             check_name(stem, 0, stem)
         file, all_roots, problems = _parse(text, file, options, allowance)
         roots, profiles = choose_documents(all_roots, shape.documents)
-        # As in Spring, a folder's application-dev.yml must not be mixed into the keys for prod.
-        if shape.file_names is False and is_for_another_profile(file.name, shape.profiles):
+        if file.name and file.profile and file.profile not in shape.profiles:
             roots = []
-        documents = [_document(root, folders, file.format, shape) for root in roots]
+        documents = [_document(root, folders, file, shape) for root in roots]
     except FormatError as error:
         error = with_table_hint(error, text, file.format)
         return ParsedFile(file, problems=[*problems, file.problem(error, options.skip_invalid)])
@@ -140,6 +143,7 @@ def parse_documents(
         problems=problems,
         profiles=frozenset(profiles),
         has_entries=any(_has_entries(root, file.format) for root in roots or all_roots),
+        has_only_comments=not all_roots and _has_only_comments(text.peek(), file.format),
     )
 
 
@@ -186,13 +190,26 @@ def _has_entries(root: Node, format: str) -> bool:
     return root.kind is not NULL and bool(root.value)
 
 
-def _document(root: Node, folders: tuple[str, ...], format: str, shape: Shape) -> Document | None:
+def _has_only_comments(text: str, format: str) -> bool:
+    """Ansible's files begin with ---, which states nothing."""
+    if format == "yaml":
+        text = re.sub(r"(?m)^---(?!\S)", "", text)
+    signs = tuple(_COMMENT_SIGNS.get(format, ""))
+    lines = [*filter(None, map(str.strip, re.split(r"[\r\n]", text)))]
+    return bool(lines) and all(line.startswith(signs) for line in lines)
+
+
+def _document(
+    root: Node, folders: tuple[str, ...], file: SourceFile, shape: Shape
+) -> Document | None:
     """Returns None for a root that stands for no document. Errors: FormatError."""
-    root.is_document = format not in ("env", "properties")  # --json-depth leaves these alone
+    root.is_document = file.format not in ("env", "properties")  # --json-depth leaves these alone
     if root.kind is NULL or not (root.is_document or root.value):
         return None
     if not (root.kind is MAP or (root.kind is LIST and folders)):
         advice = "--format files stores a whole file as one value"
+        if file.path == STDIN_NAME:
+            advice = "`kvnode put KEY` stores all of its input as one value"
         raise FormatError(root.line or 1, f"expected a map of names and values; {advice}")
     if root.is_document and shape.json_depth == 0 and not folders:
         raise FormatError(1, "--json-depth 0 needs a folder, whose file names are the keys")

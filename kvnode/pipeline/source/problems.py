@@ -29,6 +29,7 @@ class SourceFile(NamedTuple):
     format: "" if it could not be opened.
     locate: its `Parsed.locate`.
     shape: its own options, or None if it is no file of a `Files`.
+    profile: as for `Found`.
     """
 
     number: int
@@ -38,6 +39,13 @@ class SourceFile(NamedTuple):
     is_table: bool = False
     locate: Callable[[int], tuple[int, int]] | None = None
     shape: Shape | None = None
+    profile: str = ""
+
+    @property
+    def stem(self) -> str:
+        """What its name adds to its keys. A profile's file has the keys of its base file."""
+        stem = self.name.rpartition(".")[0]
+        return stem.removesuffix(f"-{self.profile}") if self.profile else stem
 
     @property
     def layer(self) -> str:

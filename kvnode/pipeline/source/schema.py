@@ -10,6 +10,7 @@ of JSONL with the key db/port, it sees {"db": {"port": "5432"}}.
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import math
 import os
@@ -48,10 +49,17 @@ class Validator(NamedTuple):
     compiled: Any
 
 
-def load_schema(schema: Schema | None) -> Validator | None:
-    """Errors: PipelineError, OSError."""
+def with_schema(options: ReadOptions, schema: Schema | None) -> ReadOptions:
+    """Returns the options with a schema, if there is one. Errors: PipelineError, OSError."""
     if schema is None:
-        return None
+        return options
+    name = "(given as data)" if isinstance(schema, Mapping) else str(schema)
+    validator = _load_schema(schema)
+    return dataclasses.replace(options, schema=validator, schema_name=name, checks_files=True)
+
+
+def _load_schema(schema: Schema) -> Validator:
+    """Errors: PipelineError, OSError."""
     need("import", "jsonschema_rs", "a schema")
     import jsonschema_rs
 

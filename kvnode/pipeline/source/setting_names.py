@@ -31,5 +31,9 @@ def readings_of(setting: bytes) -> tuple[Reading, Reading]:
 
 def may_be_alike(settings: Collection[bytes]) -> bool:
     """Returns whether two settings have the same letters. It is far faster than the readings."""
-    letters = {setting.translate(None, _SEPARATORS).lower() for setting in settings}
-    return len(letters) < len(settings)
+    return len(set(map(letters_of, settings))) < len(settings)
+
+
+def letters_of(name: bytes) -> bytes:
+    """Returns what all spellings of a name have in common."""
+    return name.translate(None, _SEPARATORS).lower()

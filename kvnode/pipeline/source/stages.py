@@ -12,11 +12,17 @@ from itertools import groupby
 from kvnode.client.recipes.key_codec import TOP, Codec
 from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats import tree
+from kvnode.pipeline.formats.detection import SETTINGS
 from kvnode.pipeline.formats.reading import Allowance, FormatError
 from kvnode.pipeline.formats.tree import Node
 from kvnode.pipeline.sorter import Sorter
 from kvnode.pipeline.source.contents import Record, SourceContents
-from kvnode.pipeline.source.layers.checks import check_order, check_spellings
+from kvnode.pipeline.source.layers.checks import (
+    check_named_files,
+    check_order,
+    check_references,
+    check_spellings,
+)
 from kvnode.pipeline.source.layers.merging import merge
 from kvnode.pipeline.source.options import ReadOptions
 from kvnode.pipeline.source.outline import Outline, union
@@ -38,9 +44,9 @@ _TOO_LARGE = (
 class Part:
     """What one file has given, apart from its records.
 
-    has_keys, profiles, whole_tree: see `ParsedFile`.
+    has_keys, profiles, whole_tree, has_only_comments: see `ParsedFile`.
     documents: they are kept only for a merge or a schema.
-    lists: see `Encoded`.
+    lists, has_slashed_names: see `Encoded`.
     """
 
     file: SourceFile
@@ -48,9 +54,11 @@ class Part:
     has_keys: bool
     profiles: frozenset[str]
     whole_tree: Node | None
+    has_only_comments: bool = False
     documents: Sequence[Document] = ()
     outlines: list[Outline] = field(default_factory=list)
     lists: list[tuple[bytes, Node]] = field(default_factory=list)
+    has_slashed_names: bool = False
     leased: int = 0
     notes: list[tuple[str, str]] = field(default_factory=list)
 
@@ -60,12 +68,14 @@ class Collected:
     """All parts of a source. With --override, `records` lacks the settings.
 
     overridden: the numbers of each earlier and later file, if the later one replaced a record.
+    restated: the same, if the later one has an equal record.
     """
 
     parts: list[Part]
     records: Spool[Record]
     problems: list[Problem]
     overridden: set[tuple[int, int]]
+    restated: set[tuple[int, int]]
 
     @property
     def files(self) -> list[SourceFile]:
@@ -75,12 +85,17 @@ class Collected:
 
 @dataclass(frozen=True)
 class _Combined:
-    """The records that remain of all parts. `trees` has their settings, if a schema needs them."""
+    """The records that remain of all parts. `trees` has their settings, if a schema needs them.
+
+    overlaps: the numbers of each earlier and later file, if the merge met both at one key.
+    """
 
     records: Spool[Record]
     outline: Outline
     trees: list[Node]
     problems: list[Problem]
+    has_slashed_names: bool = False
+    overlaps: set[tuple[int, int]] = field(default_factory=set)
 
 
 def collect(
@@ -103,7 +118,7 @@ def collect(
     problems = [problem for part in parts for problem in part.problems]
     lists = (item for part in parts for item in part.lists)
     problems += duplicates.problems(lists, [part.file for part in parts])
-    return Collected(parts, records, problems, duplicates.overridden)
+    return Collected(parts, records, problems, duplicates.overridden, duplicates.restated)
 
 
 def finish(
@@ -129,7 +144,28 @@ def finish(
     if options.schema:
         lines += check_schema(_trees(combined, collected.parts, options), options, files)
     leased = sum(part.leased for part in collected.parts)
-    return SourceContents(combined.records, combined.outline, problems, lines, leased)
+    overlaps = collected.overridden | collected.restated | combined.overlaps
+    return SourceContents(
+        combined.records,
+        combined.outline,
+        problems,
+        lines,
+        leased,
+        has_slashed_names=combined.has_slashed_names,
+        overriding_nothing=_overriding_nothing(collected, overlaps) if options.override else [],
+    )
+
+
+def _overriding_nothing(collected: Collected, overlaps: set[tuple[int, int]]) -> list[str]:
+    """Such a file may be meant for one of an earlier layer that has since been renamed."""
+    overriding = {later for earlier, later in overlaps if earlier != later}
+    return [
+        part.file.path
+        for part in collected.parts
+        if (part.documents if part.file.format in SETTINGS else part.has_keys)
+        and part.file.layer != collected.parts[0].file.layer
+        and part.file.number not in overriding
+    ]
 
 
 def _read_part(
@@ -138,6 +174,7 @@ def _read_part(
     """Hands a file's records to the sorter, and returns all else."""
     file = parsed.file
     part = Part(file, [*parsed.problems], parsed.has_entries, parsed.profiles, parsed.whole_tree)
+    part.has_only_comments = parsed.has_only_comments
     if options.override or options.schema:
         part.documents = parsed.documents
 
@@ -168,6 +205,7 @@ def _read_part(
             part.problems.append(file.fatal(file.error_at(record, ENCRYPTED_VALUE)))
         part.outlines.append(encoded.outline)
         part.lists += encoded.lists
+        part.has_slashed_names |= encoded.has_slashed_names
         add(encoded.records)
     return part
 
@@ -196,7 +234,8 @@ def _join_parts(collected: Collected, codec: Codec) -> _Combined:
     trees = [
         document.tree for part in parts for document in part.documents if document.root.is_document
     ]
-    return _Combined(collected.records, outline, trees, problems)
+    has_slashed_names = any(part.has_slashed_names for part in parts)
+    return _Combined(collected.records, outline, trees, problems, has_slashed_names)
 
 
 def _merge_parts(collected: Collected, options: ReadOptions, allowance: Allowance) -> _Combined:
@@ -209,26 +248,36 @@ def _merge_parts(collected: Collected, options: ReadOptions, allowance: Allowanc
         merged = merge(documents, rows, layout, allowance)
         encoded = encode_settings(merged.settings(layout, allowance), layout, merged.removed())
         trees = [merged.tree(allowance)] if options.schema else []
-        problems = [*check_spellings(merged, files)]
+        problems = [*check_spellings(merged, files), *check_named_files(merged, files)]
     except (FormatError, RecursionError) as error:
         fault = error if isinstance(error, FormatError) else FormatError(0, tree.TOO_DEEP)
         return _Combined(rows, Outline(), [], [files[documents[-1].root.file].fatal(fault)])
 
     duplicates = collisions.Duplicates(override=True, allowance=allowance)
     sorter = Sorter(Record, options.progress, duplicates.choose)
+    removals = set()
     for page in rows.pages():
-        kept = [row for row in page if merged.keeps(row, layout.codec)]
+        kept = []
+        for row in page:
+            if (remover := merged.remover_of(row, layout.codec)) is None:
+                kept.append(row)
+            else:
+                removals.add((row.file, remover))
         _add_valid(kept, sorter, options.record_bytes_max)
     invalid = _add_valid(encoded.records, sorter, options.record_bytes_max)
     records = sorter.finish()
 
     problems += [fatal_at(files, node, reason) for node, reason in merged.invalid]
+    if not encoded.unfit:
+        problems += check_references(merged, records, layout, files)
     for record in _refused_ciphertext(encoded.records, options):  # overridden values don't count
         problems.append(fatal_at(files, record, ENCRYPTED_VALUE))
     problems += [problem_at(files, unfit.node, unfit.reason) for unfit in encoded.unfit]
     problems += [problem_at(files, record, reason) for record, reason in invalid]
-    problems += check_order(collected.overridden | merged.overridden | duplicates.overridden, files)
-    return _Combined(records, encoded.outline, trees, problems)
+    overridden = merged.overridden | duplicates.overridden
+    problems += check_order(collected.overridden | overridden, files)
+    overlaps = overridden | merged.restated | duplicates.restated | removals
+    return _Combined(records, encoded.outline, trees, problems, encoded.has_slashed_names, overlaps)
 
 
 def _refused_ciphertext(settings: list[Record], options: ReadOptions) -> list[Record]:

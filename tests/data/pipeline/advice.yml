@@ -295,11 +295,11 @@
   new_arguments: a.yml --override --documents docker
   expected: {d: z, spring.profiles: docker}
 
-- advice: which may be empty
+- advice: write those that you need to c/d/.kvnode.yml
   files: {c/d/a.yml: "b: x", c/.kvnode.yml: "lists: numbered"}
   arguments: c/d
   status: 6
-  repair: touch c/d/.kvnode.yml
+  repair: "echo 'lists: json' > c/d/.kvnode.yml"
   expected: {a/b: x}
 
 - advice: put the value in single quotes

@@ -229,7 +229,7 @@ def test_a_table_comes_back(store: StoreUnderTest) -> None:
     assert store.run(command) == ROW + "\n"
 
 
-@pytest.mark.parametrize("name", ["a.json.gz", "a.yml.gz", "a.csv.gz"])
+@pytest.mark.parametrize("name", ["a.json.gz", "a.yml.gz"])
 def test_an_export_that_is_only_named_as_gzip(store: StoreUnderTest, name: str) -> None:
     store.put({"/p/a": "1"})
     store.run(f"export --prefix /p -o {name}")

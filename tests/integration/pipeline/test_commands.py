@@ -34,10 +34,13 @@ def test_diff_import_and_undo(store: StoreUnderTest) -> None:
     start = store.revision
     write_files(".", {"a.yml": "password: new-secret\nport: 80"})
     keys = "- /app/gone\n~ /app/password\n+ /app/port\n"
-    diff = f"{keys}1 to add, 1 to change, 1 to delete, 0 unchanged; compared at revision {start}\n"
+    origins = "- /app/gone\n~ /app/password  (a.yml:1)\n+ /app/port  (a.yml:2)\n"
+    diff = (
+        f"{origins}1 to add, 1 to change, 1 to delete, 0 unchanged; compared at revision {start}\n"
+    )
     printed = store.run("diff a.yml --prefix /app --prune", 1)
     blame = r"  \(last changed by 127.0.0.1 \(unverified\), [-0-9:. ]+ UTC\)"
-    assert re.subn(blame, "", without_overwritten(printed)) == (diff, 0 if store.is_etcd else 2)
+    assert re.subn(blame, "", without_overwritten(printed)) == (diff, 0 if store.is_etcd else 1)
     assert store.run("import a.yml --prefix /app --prune --dry-run") == printed
     printed = store.run("import a.yml --prefix /app --prune")
     assert without_overwritten(printed).startswith(
@@ -207,9 +210,10 @@ def test_skip_existing_keeps_an_operators_value(store: StoreUnderTest) -> None:
 def test_values_are_shown_only_on_request(store: StoreUnderTest) -> None:
     store.put({"port": "80"})
     write_files(".", {"a.yml": "port: '80 '"})
-    assert ' UTC)\n    - "80"\n    + "80 "\n' in store.run("diff a.yml --show-values", 1)
+    assert '(a.yml:1)\n    - "80"\n    + "80 "\n' in store.run("diff a.yml --show-values", 1)
     [last] = json.loads(store.run("blame -w json"))["keys"]
     del last["key"]
+    origin = {"file": "a.yml", "line": 1}
     assert json.loads(store.run("diff a.yml -w json", 1)) == {
         "revision": store.revision,
         "added": 0,
@@ -217,7 +221,7 @@ def test_values_are_shown_only_on_request(store: StoreUnderTest) -> None:
         "deleted": 0,
         "unchanged": 0,
         "overwritten": [last | {"first_key": "port", "keys": 1}],
-        "changes": [{"action": "changed", "key": "port", "last_change": last}],
+        "changes": [{"action": "changed", "key": "port", "origin": origin, "last_change": last}],
     }
     [change] = json.loads(store.run("diff a.yml -w json --show-values", 1))["changes"]
     assert (change["previous"], change["value"]) == ("80", "80 ")
@@ -231,7 +235,7 @@ def test_a_terminal_gets_colour_and_a_bar(
     monkeypatch.delenv("NO_COLOR", raising=False)
     monkeypatch.setattr(type(sys.stdout), "isatty", lambda _: True)
     printed = store.run("diff - --format env", 1, stdin="a=1")
-    assert "\x1b[32m+ a\x1b[0m\n" in printed and "comparing" in printed
+    assert "\x1b[32m+ a  (<stdin>:1)\x1b[0m\n" in printed and "comparing" in printed
 
 
 @on_one_store

@@ -134,15 +134,15 @@ def test_the_workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
         run("pull_request")
         assert (
-            "+ /production/db/URL\n" in comment.read_text()
+            "+ /production/db/URL  (" in comment.read_text()
             and "postgres" not in comment.read_text()
         )
         pipeline.plan(root, {"web/port": "hotfix"}, prefix="/production/").apply(message="INC-4711")
         assert "/production/web/port: created at revision 2 by root" in run("push", "Publish")
-        assert "(last changed by root" in run("schedule", "Compare")
+        assert "from revision 2 by root" in run("schedule", "Compare")
 
         assert '+ "8080"' in run("pull_request")
-        assert "~ /production/web/port  (last changed by root" in comment.read_text()
+        assert "~ /production/web/port  (config/base/web.yml:1)" in comment.read_text()
         assert '- "hotfix"\n    + "8080"' in comment.read_text()
         assert "UTC: INC-4711\n" in comment.read_text()
         assert "# prefix: /production/\n" in comment.read_text()

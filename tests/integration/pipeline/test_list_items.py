@@ -45,6 +45,24 @@ def test_an_item_inherits_no_field_of_the_one_that_it_replaces(store: StoreUnder
 
 
 @on_one_store
+@pytest.mark.parametrize(("length", "free"), [(14, 10), (100, 20)])
+def test_a_list_may_get_only_slightly_shorter(
+    store: StoreUnderTest, length: int, free: int
+) -> None:
+    def write(count: int) -> None:
+        write_files(".", {"a.properties": "".join(f"allow[{n}]=x\n" for n in range(count))})
+
+    command = "import a.properties --prefix /p/"
+    write(length)
+    store.run(command)
+    write(length - free - 1)
+    assert f"use --max-deletes {free + 1}" in store.refused(command)
+    write(length - free)
+    assert f"use --max-deletes {free}" in store.refused(f"{command} --max-deletes {free - 1}")
+    assert f"{free} deleted" in store.run(command)
+
+
+@on_one_store
 def test_an_empty_list_loses_all_items(store: StoreUnderTest) -> None:
     shorten(store, "admins: []")
     assert "add --allow-empty and --max-deletes 3" in store.refused(f"import {FLAGS}")
@@ -113,7 +131,7 @@ def test_random_lists_against_a_model(
     monkeypatch.setattr(pages, "_FIRST_LIMIT", 2)
     monkeypatch.setattr(pages, "PAGE_KEYS_MAX", 2)
     rng = random.Random(0)
-    foreign = {key: "kept" for key in ("/p/a-", "/p/a0", "/p/aa/1", "/p/b.1", "/p/d/1")}
+    foreign = {key: "kept" for key in ("/p/a-", "/p/a0", "/p/aa/1", "/p/b.x", "/p/d/1")}
     store.put(foreign)
 
     def item(depth: int) -> object:

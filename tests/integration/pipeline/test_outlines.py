@@ -8,6 +8,7 @@ from base64 import b64encode
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -125,7 +126,8 @@ def publish(store: StoreUnderTest, model: Model, source: Tree, **options: Any) -
     assert not (deletions and options["skip_existing"])
     outcome = "shortened" if deletions else "written"
     try:
-        plan.apply(max_deletes=0, atomic=False)
+        with patch("kvnode.pipeline.deletion_limits._default_limit", return_value=0):
+            plan.apply(atomic=False)
     except pipeline.PipelineError as error:
         outcome = "refused" if "prune=True" in str(error) else "limited"
         assert outcome == "refused" or "max_deletes" in str(error)
@@ -186,6 +188,19 @@ def test_a_bare_name_gets_entries_in_any_store(store: StoreUnderTest) -> None:
     store.run("import a.yml")
     store.run("import b.yml")
     assert store.contents() == {"proxy/host": "a"}
+
+
+def test_another_spelling_is_found_beyond_a_large_table(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pages, "_FIRST_LIMIT", 4)
+    rows = {f"Prices/{number}": "1" for number in range(100)}
+    pipeline.plan(store.client, rows | {"db.host": "old", "z": "1"}, prefix="/p/").apply()
+    with patch.object(store.client, "range", wraps=store.client.range) as read:
+        plan = pipeline.plan(store.client, {"db": {"host": "new"}}, prefix="/p/")
+    assert sum(call.args[0].startswith(b"/p/Prices") for call in read.call_args_list) == 0
+    with pytest.raises(pipeline.PipelineError, match=r"db\.host: the source spells it /p/db/host"):
+        plan.check()
 
 
 @pytest.mark.usefixtures("with_users")

@@ -46,6 +46,15 @@ def test_each_revision_is_shown_once(store: StoreUnderTest, command: str, status
 
 
 @on_one_store
+def test_the_revisions_of_one_load_share_a_line(store: StoreUnderTest) -> None:
+    *_, last = (fix(store, "load", name) for name in "bac")
+    fix(store, "INC-1", "d")
+    Path("a.yml").write_text("{a: 1, b: 2, c: 3}")
+    _, load = overwritten(store.run(f"diff {SOURCE}", 1))
+    assert re.fullmatch(f"/p/a and 2 more from 3 revisions up to {last} {BY}: load", load)
+
+
+@on_one_store
 @pytest.mark.parametrize(("command", "status"), [("diff", 1), ("import", 0)])
 def test_json_has_the_message_as_it_is(store: StoreUnderTest, command: str, status: int) -> None:
     revision = fix(store, HOSTILE, "a", "b")

@@ -74,7 +74,7 @@ def test_the_undo_of_many_revisions_skips_those_of_others(store: StoreUnderTest)
 def test_the_error_says_that_all_changed_keys_are_excluded(store: StoreUnderTest) -> None:
     revision = store.client.put("/p/a", "1").revision
     printed = store.refused(f"revert {revision} --prefix /p/ --exclude a")
-    assert "nothing to revert: --exclude leaves out every key that was changed" in printed
+    assert "nothing to revert: every key that was changed is excluded" in printed
 
 
 def test_a_prefix_limits_it(store: StoreUnderTest) -> None:

@@ -101,7 +101,7 @@ def test_the_file_of_options_only_shapes_keys(text: str) -> None:
     ("layers", "expected"),
     [
         (["debug: {token: dev}\nb: 1", "debug: null"], {"b": "1"}),
-        (["a: 1", "a: ~", "a:"], {}),
+        (["a: 1", "a: ~", "a: null"], {}),
         (["a: {x: 1}", "a: null", "a: {y: 1}"], {"a/y": "1"}),
         (["b: 1", "a: null"], {"b": "1"}),
         (["a: null", "b: 1"], {"a": "null", "b": "1"}),

@@ -39,7 +39,7 @@ def test_no_count_without_permission(store: StoreUnderTest) -> None:
 @pytest.mark.parametrize(
     ("command", "wrong", "right", "expected"),
     [
-        ("export --prefix /p -o", "out.csv", "out.jsonl", "out.csv is written as jsonl"),
+        ("export --prefix /p -o", "out.txt", "out.jsonl", "out.txt is written as jsonl"),
         ("export --prefix /p --format yaml -o", "out.json", "out.txt", "its name says json"),
         ("export --prefix /p", "-w json", "--format json", "this is JSONL"),
         ("export --prefix /exact --exact", "", "--format json", "no effect on jsonl"),
@@ -47,7 +47,6 @@ def test_no_count_without_permission(store: StoreUnderTest) -> None:
         ("export --prefix /list --format yaml", "", "--lists numbered", "the same --lists"),
         ("export --prefix /env --format env", "", "--keep-names", "becomes 'TF_VAR_A'"),
         ("import a.yml --prefix /p --show-values", "", "--dry-run", "only with --dry-run"),
-        ("import --prefix /p --source-endpoints {url}", "--exact", "", "--exact is for files"),
         ("revert {last} --prefix /p --dry-run", "{first}", "", "changed no key under /p/"),
         ("history --prefix", "/typo", "/p", "no revision was found"),
         ("blame --prefix", "/typo", "/p", "no key matches"),

@@ -2,13 +2,14 @@
 
 from collections.abc import Iterable
 from contextlib import chdir
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.pipeline.source.contents import Record, SourceContents
 from kvnode.pipeline.source.file_sets import read_files
-from kvnode.pipeline.source.options import Files, ReadOptions
+from kvnode.pipeline.source.kinds import resolve
+from kvnode.pipeline.source.options import Files
 from tests.support import paths
 
 DATA = paths.DATA / "pipeline"
@@ -23,8 +24,8 @@ def write_files(folder: str | Path, files: dict[str, str | bytes]) -> None:
 
 def read(files: Files, prefix: bytes = b"", override: bool = False) -> SourceContents:
     """Returns the valid records, and the problems of the others."""
-    options = ReadOptions(prefix, REQUEST_BYTES_DEFAULT, override=override, skip_invalid=True)
-    return read_files(files, options)
+    _, options = resolve(files, prefix=prefix, override=override)
+    return read_files(files, replace(options, skip_invalid=True))
 
 
 def read_text(

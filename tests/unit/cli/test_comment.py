@@ -16,7 +16,8 @@ def comment(old: str, new: str, key: bytes = b"k") -> str:
     plan = Mock(
         kept=None, summary=Summary(changed=1), unchanged=0, revision=1, warnings=[], skipped=[]
     )
-    plan.excluded = plan.notes = []
+    plan.excluded = plan.notes = plan.overriding_nothing = []
+    plan.has_origins = False
     plan.stamped_changes = lambda only: [(change, None)] if only == "changed" else []
     plan.overwritten = list
     return "\n".join(comment_lines(plan, shown={key}, options={}))

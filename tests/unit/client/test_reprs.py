@@ -52,6 +52,6 @@ def test_the_reports_of_a_pipeline() -> None:
     for large in (
         pipeline.History([pipeline.Revision(revision=1)] * 1000, compacted=0),
         pipeline.Usage(revision=1, compacted=0, total=size, folder_count=1000, **lists),
-        pipeline.Validated(1, ["a warning"] * 1000),
+        pipeline.validate({f"key{number}": "" for number in range(1000)}),
     ):
         assert len(pformat(large)) < 4000

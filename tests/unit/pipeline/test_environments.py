@@ -10,9 +10,6 @@ import pytest
 from kvnode import pipeline
 from kvnode.cli.main import load
 from kvnode.pipeline import Environment, Files, OptionError, SourceError, sorter
-from kvnode.pipeline.keys import Exclusions
-from kvnode.pipeline.source.kinds import read_source
-from kvnode.pipeline.source.options import ReadOptions
 from tests.support.files.pipeline_sources import write_files
 
 SHEET = {"key-template": "flags/{flag}", "value-field": "enabled"}
@@ -47,9 +44,11 @@ def define(top: dict | None = None, **options: object) -> None:
 
 def keys(source: Environment | Files | None = None) -> dict[str, str]:
     source = source or Environment("p", "config")
-    options = ReadOptions(b"", 1 << 20, override=isinstance(source, Environment))
-    records = read_source(source, Exclusions(b"", ()), options).records
-    return {record.key.decode(): record.value.decode() for record in records}
+    validated = pipeline.validate(source, override=isinstance(source, Environment))
+    prefix = validated.prefix
+    return {
+        key.removeprefix(prefix).decode(): value.decode() for key, value, _ in validated.entries()
+    }
 
 
 def refusal(**file_options: object) -> str:
@@ -189,7 +188,7 @@ def test_wrong_options(options: dict, error: str) -> None:
 @pytest.mark.parametrize(
     "options",
     [
-        {"layers": ["base/web.yml"] * 98 + ["base", "prod"]},
+        {"layers": ["base/web.yml"] * 99 + ["prod/web.yml"]},
         {"max-deletes": 0},
         {"max-deletes": "100%"},
         {"files": {"optional:flag.csv": SHEET, "*.csv": SHEET}},
@@ -198,7 +197,7 @@ def test_wrong_options(options: dict, error: str) -> None:
 )
 def test_right_options(options: dict) -> None:
     define(**options)
-    assert keys()["web/port"] == "443"
+    assert [*keys().values()] == ["443"]
 
 
 @pytest.mark.parametrize(
@@ -257,10 +256,12 @@ def test_an_environment_replaces_the_options_at_the_top() -> None:
     assert Environment("p", "config").exclude == ["x", "y", "z"]
 
 
-def test_options_between_the_directory_and_a_layer_are_refused() -> None:
+def test_options_between_the_directory_and_a_layer_hold_or_are_refused() -> None:
     write_files("config", {"envs/p/a.yml": "a: 1", "envs/.kvnode.yml": "exclude: [a]"})
     define(layers=["envs/p"])
-    assert "these options would not be used" in refusal()
+    assert not keys()
+    write_files("config", {"envs/.kvnode.yml": "lists: numbered"})
+    assert "other options would not be used" in refusal()
 
 
 def test_a_sheet_beside_json_needs_no_environment() -> None:
@@ -342,4 +343,21 @@ def test_an_environment_does_not_prune_a_shared_prefix() -> None:
     define_two("/p/")
     assert pipeline.validate(Environment("p", "config")).keys == 1
     with pytest.raises(OptionError, match="q has the same prefix"):
-        Environment("p", "config").arguments("", prune=True, override=None, schema=None)
+        pipeline.plan(None, Environment("p", "config"), prune=True)
+
+
+def test_environments_on_different_clusters_may_share_keys() -> None:
+    def define_clusters(first: object, second: object, prefix: str = "/p/") -> None:
+        own = {"layers": ["base"], "prefix": "/p/", "prune": True, "cluster-id": first}
+        environments = {"p": own, "q": own | {"cluster-id": second, "prefix": prefix}}
+        Path("config/.kvnode.yml").write_text(json.dumps({"environments": environments}))
+
+    for prefix in "/p/", "/p/inner/":
+        define_clusters("cdf818194e3a8c32", 1234, prefix)
+        assert pipeline.validate(Environment("p", "config")).keys == 1
+    for same in "CDF818194E3A8C32", "0xcdf818194e3a8c32", 0xCDF818194E3A8C32:
+        define_clusters("cdf818194e3a8c32", same)
+        assert "q has the same prefix" in refusal()
+    for wrong in "production", "0", 1 << 64, "1" + "f" * 16, ["a"], True:
+        define_clusters(wrong, "1")
+        assert "cluster-id must be an ID" in refusal()

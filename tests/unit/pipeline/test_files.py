@@ -20,7 +20,7 @@ def test_keys_of_a_document_go_below_its_path(tmp_path: Path) -> None:
         tmp_path,
         {
             "app.v1.YML": "a: 1",
-            "db/.env": "B=2",
+            "db.env": "B=2",
             "db/hosts.json": '["x"]',
             "README": "",
             ".old.yml": "a: 1",

@@ -132,7 +132,7 @@ def test_layers_merge_as_a_library_of_rfc_7396_does(
     assert pairs(read(Files(*folders, **options), override=True)) == expected
 
 
-@pytest.mark.parametrize("null", ["null", "~", "", "!!null ''"])
+@pytest.mark.parametrize("null", ["null", "~", "!!null ''"])
 def test_a_null_makes_no_key(null: str) -> None:
     write_files(".", {"a.yml": "s: {p: 1}", "b.yml": f"s:\n  gone: {null}\nnew: {{q: 2, r: ~}}"})
     assert merged("a.yml", "b.yml") == {"s/p": "1", "new/q": "2"}

@@ -183,7 +183,7 @@ def test_a_source_without_keys() -> None:
         ({".kvnode.yaml": ""}, Files("c/app.yml"), "rename this file"),
         ({".kvnode.yaml": "", ".kvnode.yml": ""}, Files("c", format="files"), "rename this file"),
         ({"d/.kvnode.yaml": ""}, Files("c"), "only at the top"),
-        ({"d/a.yml": "a: 1", ".kvnode.yml": ""}, Files("c/d"), "create c/d/.kvnode.yml"),
+        ({"d/a.yml": "a: 1", ".kvnode.yml": "exact: true"}, Files("c/d"), "to c/d/.kvnode.yml"),
         ({}, Files("c/app.yml", documents=[2]), "this file has only 1"),
         ({"a.xml": "<a/>"}, Files("c/a.xml"), "`yq "),
         ({"web.config": "<?xml version='1.0'?><a/>"}, Files("c/web.config"), "`yq "),

@@ -26,6 +26,11 @@ _BY_START = [
 _SOPS_MAC = re.compile(rb"""mac["']?[ \t]*[:=][ \t]*["']?ENC\[AES256_GCM,data:""")
 
 
+def is_readable(data: bytes) -> bool:
+    """Returns whether an encrypted file still has its format. SOPS encrypts only the values."""
+    return bool(_SOPS_MAC.search(data))
+
+
 def explain(data: bytes) -> str:
     """Returns what a file is and how to get its contents, or "" for an ordinary file."""
     if _SOPS_MAC.search(data):

@@ -22,9 +22,10 @@ from kvnode.base.files.folders import LOST_AND_FOUND
 from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.source.decoding import other_formats
+from kvnode.pipeline.source.finding.lake_tables import explain_table
 from kvnode.pipeline.source.finding.swapped_links import SourceLinks
 from kvnode.pipeline.source.ignoring import IgnoreRules
-from kvnode.pipeline.source.options import NO_OPTIONS, OPTIONS_FILE, Shape
+from kvnode.pipeline.source.options import NO_OPTIONS, OPTIONS_FILE, STDIN, Shape
 
 _OWN_FILE = re.compile(r"\.kvnode(\..*|[-_]?ignore|rc)?", re.IGNORECASE)
 _LIKE_OPTIONS = re.compile(
@@ -33,6 +34,7 @@ _LIKE_OPTIONS = re.compile(
 """Those of our files that are meant as options. Others, such as .kvnode.env, are for a shell."""
 _ENV_LAYER = re.compile(r"\.env\.(?!.*(example|sample|template|dist|swp)).+")
 _HIDDEN_LAYER = "a hidden file is not read, so it overrides nothing; name it as a layer"
+_LOCAL_FILE = "a .env often has a developer's own values; to publish it, name it too, or rename it"
 _NEEDS_TEMPLATE = f"needs --key-template, or a key-template under `files` in {OPTIONS_FILE}"
 _OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")  # as from a shell's <(...)
 _LICENCE_FILE = r"(([a-z]+-|un)?(licen[cs]e|copying|notice)|licen[cs]es(?=/))"
@@ -63,6 +65,8 @@ class Found(NamedTuple):
     folder: that source folder, as it was named.
     refusal: why it can't be read, or "".
     shape: the options to read it with.
+    profile: see `profile_files`. It is "" unless some profile is chosen.
+    may_be_for_others: it is refused because it may be for a profile that is not chosen.
     """
 
     path: str
@@ -70,6 +74,8 @@ class Found(NamedTuple):
     folder: str = ""
     refusal: str = ""
     shape: Shape = NO_OPTIONS
+    profile: str = ""
+    may_be_for_others: bool = False
 
 
 def is_bookkeeping(name: str) -> bool:
@@ -119,7 +125,12 @@ class FileFinder:
         self._roots: set[Path] = set()
         self.problems: list[Problem] = []
         self.links = SourceLinks()
-        self.paths = [path for path in paths if self.admit_named_path(path)]
+        self.paths = []
+        for path in filter(self.admit_named_path, paths):
+            if reason := path != STDIN and self._explain_table(path, with_parents=True):
+                self.refuse(path, reason)
+            else:
+                self.paths.append(path)
         self._roots = {Path(os.path.realpath(path)) for path in self.paths}
 
     def refuse(self, path: str, cause: str | OSError) -> None:
@@ -159,15 +170,16 @@ class FileFinder:
         shape_of: returns the options for a path below the folder.
         """
         problem_count = len(self.problems)
-        files = []
+        files, has_env_file = [], False
         try:
             for found in self._walk(folder, rules, shape_of, below="", parents=()):
+                has_env_file |= found.refusal == _LOCAL_FILE
                 if self._is_expected(found, is_layer):
                     files.append(found._replace(folder=folder))
         except RecursionError:
             self.refuse(folder, "its folders are nested too deeply")
         read = {file.path for file in files if not file.refusal}
-        if not (read or rules.ignored or self.problems[problem_count:]):
+        if not (read or has_env_file or rules.ignored or self.problems[problem_count:]):
             self.refuse(folder, self._explain_no_files(bool(shape_of("").key_template)))
         for path in sorted(read):
             plain_path = detection.without_gzip_suffix(path)
@@ -177,9 +189,16 @@ class FileFinder:
 
     def _is_expected(self, found: Found, is_layer: bool) -> bool:
         """Returns whether a file counts as a part of the source, even if it can't be read."""
-        if found.refusal == _HIDDEN_LAYER:
-            return is_layer and Path(os.path.realpath(found.path)) not in self._roots
+        if found.refusal in (_HIDDEN_LAYER, _LOCAL_FILE):
+            is_named = Path(os.path.realpath(found.path)) in self._roots
+            return not is_named and (is_layer or found.refusal == _LOCAL_FILE)
         return not (found.refusal and re.fullmatch(_NEVER_DATA, found.path))
+
+    def _explain_table(self, path: str, with_parents: bool) -> str:
+        """Returns why a path is refused as a table with a log, or as a part of one. Or else ""."""
+        if self._takes_all:
+            return ""
+        return explain_table(path, *(Path(os.path.realpath(path)).parents if with_parents else ()))
 
     def _explain_no_files(self, with_tables: bool) -> str:
         extensions = ", ".join(detection.EXTENSIONS)
@@ -219,8 +238,10 @@ class FileFinder:
             if not self._takes_all and _is_job_file(relative, with_tables):
                 continue
             # A folder named .env is usually a Python environment.
-            if name.startswith(".") and (name != ".env" or is_folder) and not self._takes_all:
-                if _ENV_LAYER.fullmatch(name) and not is_folder:
+            if name.startswith(".") and not self._takes_all:
+                if name == ".env" and not is_folder:
+                    yield Found(path, relative, refusal=_LOCAL_FILE)
+                elif _ENV_LAYER.fullmatch(name) and not is_folder:
                     yield Found(path, relative, refusal=_HIDDEN_LAYER)
             elif error:
                 self.refuse(path, error)
@@ -233,6 +254,8 @@ class FileFinder:
                 yield Found(path, relative, refusal=_explain_unread(path))
             elif not self._admit_visit(path, f"{real_path}/{name}", is_link):
                 continue
+            elif reason := (is_folder or is_link) and self._explain_table(path, is_link):
+                self.refuse(path, reason)
             elif is_folder:
                 subfolders.append((path, relative))
             elif stat.S_ISREG(mode):
@@ -259,8 +282,8 @@ class FileFinder:
         for path in () if is_top else options_files(folder):
             self.refuse(
                 path,
-                "these options count only at the top of a source; move them there, or import "
-                "this folder by itself",
+                "these options count only at the top of a source; move them there, with this "
+                "folder's path before each pattern, or import this folder by itself",
             )
         return names
 

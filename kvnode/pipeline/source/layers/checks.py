@@ -3,13 +3,18 @@
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
+from pathlib import PurePath
 
+from kvnode.client.recipes.key_codec import Path
 from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats.reading import FormatError
 from kvnode.pipeline.formats.tree import NULL
+from kvnode.pipeline.formats.tree_keys import Layout
 from kvnode.pipeline.keys import printable
+from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.source.layers.levels import Entry
-from kvnode.pipeline.source.layers.merging import Merged
+from kvnode.pipeline.source.layers.merging import Layer, Merged, Parts
+from kvnode.pipeline.source.options import OPTIONS_FILE
 from kvnode.pipeline.source.outline import is_path
 from kvnode.pipeline.source.problems import SourceFile, fatal_at
 from kvnode.pipeline.source.setting_names import Reading, may_be_alike, readings_of, setting_of
@@ -33,15 +38,14 @@ def check_spellings(merged: Merged, files: Sequence[SourceFile]) -> Iterator[Pro
     if len(merged.layers) == 1:
         return
     first_layers: dict[bytes, int] = {}  # by spelling
-    spellings = [
-        [setting_of(b"/".join(entry.path.parts)) for entry in layer] for layer in merged.layers
-    ]
+    layers = [layer.values for layer in merged.layers]
+    spellings = [[setting_of(b"/".join(entry.path.parts)) for entry in layer] for layer in layers]
     for number, of_layer in reversed([*enumerate(spellings)]):
         first_layers |= dict.fromkeys(of_layer, number)
     if not may_be_alike(first_layers):
         return
     stored: dict[Reading, tuple[bytes, Entry]] = {}  # the first that remains
-    for spelling, entry in zip(chain(*spellings), chain(*merged.layers), strict=True):
+    for spelling, entry in zip(chain(*spellings), chain(*layers), strict=True):
         remains = merged.top.find(entry.path.parts).value is not None
         if is_path(entry.path) or not (remains or entry.node.kind is NULL):
             continue
@@ -59,6 +63,72 @@ def check_spellings(merged: Merged, files: Sequence[SourceFile]) -> Iterator[Pro
                 break
 
 
+def check_named_files(merged: Merged, files: Sequence[SourceFile]) -> Iterator[Problem]:
+    """Refuses a named file that seems to be meant for the settings of a folder's file.
+
+    Only a folder's files have their names in their keys. So with the layers base/ and prod/web.yml,
+    the second one's `password` would stand beside web/password, and not replace it.
+    """
+    named = [layer for layer in merged.layers if not files[layer.file].name]
+    if not named:
+        return
+    by_stem: dict[str, Layer] = {}
+    by_path: dict[Parts, Layer] = {}  # by each path that it sets, without its file's name
+    for layer in filter(lambda layer: layer.place, merged.layers):
+        by_stem.setdefault(PurePath(files[layer.file].path).stem, layer)
+        for entry in layer.values:
+            parts = entry.path.parts[len(layer.place) :]
+            by_path |= {parts[:end]: layer for end in range(1, len(parts) + 1)}
+    for layer in named:
+        file = files[layer.file]
+        paths = [entry.path.parts for entry in layer.values]
+        other = by_stem.get(PurePath(file.path).stem)
+        if not other or any(parts[: len(other.place)] == other.place for parts in paths):
+            other = next((by_path[parts] for parts in paths if parts in by_path), None)
+        if other:
+            reason = (
+                f"its keys would not meet those of {files[other.file].path}, which start with "
+                f"{printable(b'/'.join(other.place))}/, because only a folder's files have their "
+                "names in their keys; name its folder instead, or leave all names out with "
+                f"`file-names: false` in {OPTIONS_FILE}"
+            )
+            yield file.fatal(FormatError(0, reason))
+
+
+def check_references(
+    merged: Merged, records: Iterable[Record], layout: Layout, files: Sequence[SourceFile]
+) -> Iterator[Problem]:
+    """Refuses a layer that changes HOST, while an earlier `URL=pg://${HOST}/shop` remains.
+
+    records: those that remain after the merge.
+    """
+    references = [*chain.from_iterable(_references(layer, layout) for layer in merged.layers)]
+    key_of = layout.codec.key
+    keys = {key_of(entry.path) for pair in references for entry in pair}
+    remaining = {record.key: record for record in (records if keys else ()) if record.key in keys}
+    for user, used in references:
+        own, final = remaining.get(key_of(user.path)), remaining.get(key_of(used.path))
+        if not own or own.file != user.node.file:
+            continue
+        if final is None or final.value != layout.encode(*used)[1]:
+            name, user_name = printable(used.path.parts[-1]), printable(user.path.parts[-1])
+            layer = files[final.file].place(final) if final else "a later layer"
+            reason = (
+                f"{user_name} would keep this file's value of {name}, which {layer} changes; "
+                f"set {user_name} in that layer too"
+            )
+            yield fatal_at(files, user.node, reason)
+
+
+def _references(layer: Layer, layout: Layout) -> Iterator[tuple[Entry, Entry]]:
+    """Yields each value of an env file together with each one that it has used."""
+    users = [entry for entry in layer.values if entry.node.uses]
+    by_parts = {entry.path.parts: entry for entry in layer.values} if users else {}
+    for user in users:
+        for name in user.node.uses:
+            yield user, by_parts[layout.codec.child(Path(layer.place), name.encode()).parts]
+
+
 def check_order(
     overridden: Iterable[tuple[int, int]], files: Sequence[SourceFile]
 ) -> Iterator[Problem]:
@@ -74,6 +144,8 @@ def check_order(
 
 def _doubt_about_order(first: SourceFile, second: SourceFile) -> str:
     """Returns the remedy if two files may be in the wrong order, or else ""."""
+    if first.name and first.stem == second.stem and first.profile != second.profile:
+        return ""  # --documents has put them in order
     parts = zip(first.path.split("/"), second.path.split("/"), strict=False)
     a, b = next(((a, b) for a, b in parts if a != b), ("", ""))
     if a >= b or _is_numbered_before(a, b):

@@ -21,7 +21,8 @@ made only after the last layer. Four cases need more than the RFC:
 
   1. Null is also a value that an author may want to store. So a null removes a name only if an
      earlier layer has data at its document's path. In the first file, or in prod/web.yml if base/
-     has no web.yml, it is a value.
+     has no web.yml, it is a value. A bare `name:` never removes, but is an error: some programs
+     take it for an empty text, and others pass over it.
   2. A key can have both a value and keys below it, which a name in JSON can't. Normally a later
      `db: off` replaces an earlier `db/host: a`, and the reverse. Both stay if the earlier layers
      already have both a value at db and keys below it, or if the names are paths or URLs, such as
@@ -30,8 +31,8 @@ made only after the last layer. Four cases need more than the RFC:
      leaves a gap, or if the list is stored as one value. But Spring's `sizes[0]: 3` begins a whole
      new list, so the earlier sizes[1] is dropped.
   4. The rows of tables, JSONL and dumps may not fit into memory, so they never enter the tree. The
-     merge only notes where a null or a list has cleared a path. The caller then asks `Merged.keeps`
-     about each row.
+     merge only notes where a null or a list has cleared a path. The caller then asks
+     `Merged.remover_of` about each row.
 
 `Merged` also tells the later steps what happened. The import deletes the stored keys that a null
 has removed (planning/stale_keys), and `checks` looks at which file has overridden which.
@@ -41,6 +42,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 from math import inf
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -51,6 +53,7 @@ from kvnode.pipeline.formats.tree import LIST, MAP, NULL, Node
 from kvnode.pipeline.formats.tree_keys import Layout
 from kvnode.pipeline.source.contents import Record
 from kvnode.pipeline.source.layers.levels import Entry, Level, levels_of
+from kvnode.pipeline.source.options import OPTIONS_FILE
 from kvnode.pipeline.source.outline import INDEX, indexed_lists
 from kvnode.pipeline.source.parsed_files import Document
 from kvnode.pipeline.source.records.settings import Setting
@@ -58,7 +61,20 @@ from kvnode.pipeline.source.records.settings import Setting
 Parts = tuple[bytes, ...]
 
 _GAP = "this leaves a gap in a list; give the whole list"
+_BARE_NAME = (
+    "this name has no value, and programs disagree on what that does to earlier data; write null "
+    "to remove it, or '' to empty it, or delete the line. If its value is kept by hand, also add "
+    f"its key to `exclude` in {OPTIONS_FILE}"
+)
 _NO_ITEMS = "this list is stored as one value; give the whole list, or use --lists numbered"
+
+
+class Layer(NamedTuple):
+    """The values of one document of a file. The paths of all start with the parts `place`."""
+
+    file: int
+    place: Parts
+    values: list[Entry]
 
 
 @dataclass
@@ -66,28 +82,30 @@ class Merged:
     """The result of `merge`.
 
     top: the settings that remain.
-    layers: the values of each document.
+    layers: each document with its values.
     invalid: the nodes that can't be merged, each with the reason.
     cleared: the places at which a layer had a null or a list, with the last such file.
     nulls: the paths at which a layer had a null.
     overridden: the numbers of each earlier and later file, if the later one replaced a value.
+    restated: the same, if the later one has an equal value.
     """
 
     top: Level = field(default_factory=Level)
-    layers: list[list[Entry]] = field(default_factory=list)
+    layers: list[Layer] = field(default_factory=list)
     invalid: list[tuple[Node, str]] = field(default_factory=list)
     cleared: dict[Parts, int] = field(default_factory=dict)
     nulls: list[Path] = field(default_factory=list)
     overridden: set[tuple[int, int]] = field(default_factory=set)
+    restated: set[tuple[int, int]] = field(default_factory=set)
 
     def removed(self) -> list[Path]:
         """Returns the paths of the nulls, unless a later layer has set them again."""
         return [path for path in self.nulls if not self.top.find(path.parts)]
 
-    def keeps(self, row: Record, codec: Codec) -> bool:
-        """Returns whether no later null or list has removed a row."""
-        places = _parents(codec.path_of(row.key).parts)
-        return all(self.cleared.get(parts, -1) < row.file for parts in places)
+    def remover_of(self, row: Record, codec: Codec) -> int | None:
+        """Returns the number of a later file whose null or list has removed a row, or None."""
+        last = max(self.cleared.get(parts, -1) for parts in _parents(codec.path_of(row.key).parts))
+        return last if last >= row.file else None
 
     def tree(self, allowance: Allowance) -> Node:
         """Returns the settings as one map. Errors: FormatError."""
@@ -128,7 +146,7 @@ def merge(
             or first_rows[place] < document.root.file
         )
         layer = levels_of(document.tree, layout)
-        merged.layers.append(layer.values())
+        merged.layers.append(Layer(document.root.file, place, layer.values()))
         _Patch(merged, has_earlier_data, layout, allowance).apply(merged.top, layer, ())
     return merged
 
@@ -181,8 +199,12 @@ class _Patch:
     def _set_value(self, old: Level, new: Entry, parts: Parts, keeps_below: bool) -> None:
         cleared, file = self.merged.cleared, new.node.file
         is_removal = self.has_earlier_data and new.node.kind is NULL
+        if is_removal and not (new.node.value or new.node.has_tag):
+            self.merged.invalid.append((new.node, _BARE_NAME))
         if old.value and old.value.node.value != new.node.value:
             self._note_override(old.value, new)
+        elif old.value:
+            self.merged.restated.add((old.value.node.file, file))
         if (old.map or old.below) and (is_removal or not keeps_below):
             self._note_override(old.first(), new)
             old.map, old.below = None, {}

@@ -49,6 +49,7 @@ class FileParser:
         shape = options.shape
         self._files = files
         self._has_layers = options.override
+        self._check_row_count = options.check_row_count
         self._encoding = shape.encoding or "UTF-8"
         self._line_max = max(LINE_CHARACTERS_DEFAULT, _ESCAPED_BYTES_MAX * options.record_bytes_max)
         self._template = None
@@ -66,7 +67,14 @@ class FileParser:
 
             blocks = chain([content.start], content.rest)
             partition = partition_of(found_name)
-            rows = parquet.read(blocks, self._template, partition, allowance, bool(found_name))
+            rows = parquet.read(
+                blocks,
+                self._template,
+                partition,
+                allowance,
+                is_part=bool(found_name),
+                check_row_count=self._check_row_count,
+            )
             return Opened("parquet", Text(b""), rows, is_table=True)
         if reason := other_formats.explain(content.start, "" if format else name):
             raise FormatError(0, reason)
@@ -102,7 +110,9 @@ class FileParser:
     def refuse_encrypted(self, data: bytes) -> None:
         """Refuses ciphertext and pointers, unless those are allowed."""
         if not self._files.allow_encrypted and (what := encrypted_or_pointer.explain(data)):
-            reason = f"this file is {what}, or add --allow-encrypted to publish it as it is"
+            reason = f"this file is {what}"
+            if self._files.format == "files" or encrypted_or_pointer.is_readable(data):
+                reason += ", or add --allow-encrypted to publish it as it is"
             raise FormatError(0, reason, unreadable=True)
 
     def _open_whole(self, text: Text, format: str) -> Opened:

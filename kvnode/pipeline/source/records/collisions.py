@@ -28,6 +28,7 @@ class Duplicates:
     """Chooses between two records of one key for a `Sorter`, and remembers them.
 
     overridden: with `override`, the numbers of each earlier and later file whose values differ.
+    restated: the same for equal values.
     """
 
     def __init__(self, override: bool, allowance: Allowance) -> None:
@@ -36,6 +37,7 @@ class Duplicates:
         self._layers: dict[int, int] = {}  # by the numbers of files
         self._pairs: list[tuple[Record, Record]] = []
         self.overridden: set[tuple[int, int]] = set()
+        self.restated: set[tuple[int, int]] = set()
 
     def set_layer(self, file: int, layer: int) -> None:
         """Says that a file may override neither itself nor another file of this layer."""
@@ -52,8 +54,8 @@ class Duplicates:
         # of the files tell which value is later, and the order of arrival does not.
         if earlier.file > later.file:
             earlier, later = later, earlier
-        if earlier.value != later.value:
-            self.overridden.add((earlier.file, later.file))
+        pairs = self.restated if earlier.value == later.value else self.overridden
+        pairs.add((earlier.file, later.file))
         return later
 
     def problems(

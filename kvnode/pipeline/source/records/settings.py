@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from kvnode.client.recipes.key_codec import Path
+from kvnode.client.recipes.key_types import CONTINUED
 from kvnode.pipeline.formats.tree import LIST, NULL, Node
 from kvnode.pipeline.formats.tree_keys import Layout, UnfitNode
 from kvnode.pipeline.source.contents import Record
@@ -26,12 +27,14 @@ class Encoded(NamedTuple):
     """The records of a tree, its outline, and the nodes that can't be stored.
 
     lists: each numbered list that has items, by its key.
+    has_slashed_names: whether a name such as db/host makes several parts of a key.
     """
 
     records: list[Record]
     outline: Outline
     lists: list[tuple[bytes, Node]]
     unfit: list[UnfitNode]
+    has_slashed_names: bool
 
 
 def encode_settings(
@@ -43,6 +46,7 @@ def encode_settings(
     empty_map = "{}" if layout.empty_map is None else layout.empty_map
     outline = Outline(empty_map=empty_map.encode(), list_form=codec.lists)
     records, lists, unfit = [], [], []
+    has_slashed_names = False
     for path, node, is_folder, depth in settings:
         if not is_folder:
             try:
@@ -51,8 +55,10 @@ def encode_settings(
                 unfit.append(error)
                 continue
             records.append(Record(key, value, node.file, node.line, node.column, metadata))
-            if metadata and is_path(path):  # a slash in a name needs metadata
-                outline.paths.add(key)
+            if metadata:  # a slash in a name needs metadata
+                has_slashed_names |= CONTINUED in path.roles
+                if is_path(path):
+                    outline.paths.add(key)
             if has_numbered_lists and (node.kind is NULL or node.value == []):
                 outline.lists[key + b"/"] = 0
         else:
@@ -74,7 +80,7 @@ def encode_settings(
         outline.leaves.add(key)
         if has_numbered_lists:
             outline.lists[key + b"/"] = 0
-    return Encoded(records, outline, lists, unfit)
+    return Encoded(records, outline, lists, unfit, has_slashed_names)
 
 
 def encrypted(records: list[Record]) -> list[Record]:

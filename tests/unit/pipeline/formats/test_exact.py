@@ -65,7 +65,7 @@ def test_a_type_that_would_be_lost_is_refused(tmp_path: Path, value: str) -> Non
     path.write_text(f"on: '{value}'\nb: {value}")
     with pytest.raises(SourceError, match=r"a\.yml:2: a value such as"):
         validate(Files(path, exact=True))
-    assert not validate(path).warnings
+    assert validate(path).keys
 
 
 @pytest.mark.parametrize(

@@ -73,7 +73,7 @@ def test_a_profile_that_is_empty_or_a_placeholder(tmp_path: Path, name: str, pro
     write(profile)
     with pytest.raises(SourceError, match=r":5: .* the profile's name, or give .* only numbers"):
         validate(Files(path, documents="dev"), override=True)
-    assert pairs(read(Files(path, documents=[1, 3]), override=True))[b"a"] == b"2"
+    assert pairs(read(Files(path, documents=[3])))[b"a"] == b"2"
     write("eu-1.prod | dev & ! test")
     assert pairs(read(Files(path, documents="dev"), override=True))[b"a"] == b"2"
 
