@@ -4,6 +4,7 @@ import datetime
 import json
 import math
 import uuid
+from dataclasses import make_dataclass
 from decimal import Decimal
 
 import duckdb
@@ -183,6 +184,7 @@ def test_row_numbers_are_dropped_on_every_way(tmp_path, index, more):
     frame.to_parquet(tmp_path / "a.parquet")
     assert rows_of(frame)["3"] == f'{{"k":3{more}}}'
     assert rows_of(frame) == rows_of(pa.table(frame)) == file_rows(tmp_path / "a.parquet")
+    assert rows_of(duckdb.read_parquet(str(tmp_path / "a.parquet")).df()) == rows_of(frame)
 
 
 def test_an_index_stays_if_it_is_asked_for_or_has_a_name():
@@ -290,6 +292,7 @@ def objects(values):
         [1.5, 1],
         [{"a": NOON}, {"b": NOON}],
         [{"a": math.inf}, {"b": 1}],
+        [{"a": make_dataclass("Empty", [])()}, None],
         [2**70, 1],
         [1j, None],
     ],

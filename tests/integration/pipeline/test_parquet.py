@@ -209,6 +209,7 @@ def test_the_parts_of_hive_have_no_extension(tmp_path):
     parquet.write_table(pa.table({"k": [1]}), tmp_path / "r=eu/000000_0")
     for format in None, "parquet":
         assert file_rows(tmp_path, format=format) == {"1": '{"k":1,"r":"eu"}'}
+    assert pairs(read(Files(tmp_path, key_template="{r}", value_field="r"))) == {b"eu": b"eu"}
     parquet.write_table(pa.table({"k": [2]}), tmp_path / "r=eu/000000_0.bak")
     with pytest.raises(SourceError, match=r"0\.bak: .*ends with \.parquet"):
         file_rows(tmp_path)

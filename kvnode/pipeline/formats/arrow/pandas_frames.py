@@ -16,7 +16,7 @@ from kvnode.pipeline.formats.reading import FormatError
 def to_arrow(frame: Any, template: KeyTemplate) -> pa.Table:
     """The index follows the columns. Unused columns have only nulls. Errors: FormatError."""
     columns = [(str(name), column) for name, column in frame.items()]
-    columns += _index_columns(frame)
+    columns += _index_columns(frame, template)
     arrays = [
         _to_array(name, column) if is_used(name, template) else pa.nulls(len(frame))
         for name, column in columns
@@ -24,14 +24,17 @@ def to_arrow(frame: Any, template: KeyTemplate) -> pa.Table:
     return pa.Table.from_arrays(arrays, names=[name for name, _ in columns])
 
 
-def _index_columns(frame: Any) -> Iterator[tuple[str, Any]]:
-    """Yields the levels of the index, except copies of a column."""
+def _index_columns(frame: Any, template: KeyTemplate) -> Iterator[tuple[str, Any]]:
+    """Yields the levels of the index, except row numbers and copies of a column."""
     for number in range(frame.index.nlevels):
         level = frame.index.get_level_values(number)
-        if level.name is None:
-            yield f"__index_level_{number}__", level
-        elif not (level.name in frame.columns and level.array.equals(frame[level.name].array)):
-            yield str(level.name), level
+        name = f"__index_level_{number}__" if level.name is None else str(level.name)
+        if level.name is not None:
+            if level.name in frame.columns and level.array.equals(frame[level.name].array):
+                continue
+        elif level.dtype.kind in "iu" and name not in template.needed_fields:
+            continue  # A filter leaves gaps in these numbers.
+        yield name, level
 
 
 def _to_array(name: str, column: Any) -> pa.Array | pa.ChunkedArray:
@@ -82,9 +85,9 @@ def _is_same(given: Any, converted: Any) -> bool:
     if converted is None:
         return _is_missing(given)
     if isinstance(converted, dict):
-        return given.keys() == converted.keys() and all(
-            _is_same(given[name], value) for name, value in converted.items()
-        )
+        if not isinstance(given, dict) or given.keys() != converted.keys():
+            return False
+        return all(_is_same(given[name], value) for name, value in converted.items())
     if isinstance(converted, list):
         return all(map(_is_same, given, converted, strict=True))
     if isinstance(converted, float) and not pandas.api.types.is_float(given):  # 1 equals 1.0
