@@ -74,3 +74,32 @@ def test_an_atomic_plan_that_is_too_large_fails_before_its_comparison(store, mon
     assert plan_of(store, dict.fromkeys("abc", 1), check_atomic=True).apply().added == 3
     assert plan_of(store, dict.fromkeys("abcdef", 1), check_atomic=True).apply().added == 3
     assert "comparing" in stages_until_refusal(dict.fromkeys("abcdef", 2))
+
+
+def test_parquet_that_is_too_large_fails_from_its_footer(store, monkeypatch):
+    def plan(**options):
+        keys_read.clear()
+        files = pipeline.Files("t", key_template="{k}")
+        options |= {"check_atomic": True, "progress": lambda _, done, __: keys_read.append(done)}
+        return pipeline.plan(store.client, files, prefix="/p/", **options)
+
+    def write(*parts):
+        for number, keys in enumerate(parts):
+            polars.DataFrame({"k": keys}).write_parquet(f"t/{number}.parquet")
+
+    keys_read = []
+    monkeypatch.setattr(limits, "PUBLISH_CHANGES_MAX", 3)
+    Path("t").mkdir()
+    write(["a", "b", "c", "d"])
+    with pytest.raises(pipeline.PipelineError, match="adds at least 4 keys"):
+        plan()
+    assert not any(keys_read)
+    assert plan(exclude="d").summary.added == 3
+    write(["a", "b", "c", "c"])
+    assert plan(override=True).summary.added == plan(skip_invalid=True).summary.added == 3
+    write(["a", "b"], ["c", "d"])
+    with pytest.raises(pipeline.PipelineError, match="adds at least 4 keys"):
+        plan()
+    assert max(keys_read) == 2
+    store.put({"/p/a": "1"})
+    assert plan().summary.added == 3
