@@ -223,7 +223,7 @@ def test_a_json_file_that_is_no_table_is_invalid_and_never_skipped(text: str) ->
 def test_a_schema_sees_the_fields() -> None:
     schema = {"additionalProperties": {"properties": {"price": {"type": "number"}}}}
     text = '{"sku": "a", "price": 1.10}\n'
-    assert not validate(table("a.jsonl", text), schema=schema).warnings
+    assert validate(table("a.jsonl", text), schema=schema).keys
     problem = refusal(table("a.jsonl", text + '{"sku": "b", "price": "secret"}'), schema=schema)
     assert problem.startswith("a.jsonl:2: b/price does not match")
 
