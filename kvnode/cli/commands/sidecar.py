@@ -17,7 +17,7 @@ from kvnode.base.errors import CallerError, UnavailableError
 from kvnode.base.files.folders import parse_output_path
 from kvnode.base.system.interrupts import interrupt
 from kvnode.cli.fault import EXIT_ARGS, DiscoveryError, Fault, hint_for
-from kvnode.cli.flags import Args, Flag, number, output_path, positional, seconds, switch
+from kvnode.cli.flags import Args, Flag, choice, number, output_path, positional, seconds, switch
 from kvnode.cli.global_flags import (
     ask_for_missing_password,
     client_command,
@@ -56,25 +56,13 @@ def _mode(text: str) -> int:
     return int(text, 8)
 
 
-def _list_form(text: str) -> str:
-    if text not in LIST_FORMS:
-        raise ValueError("must be json, numbered or padded")
-    return text
-
-
 @client_command(
-    "TEMPLATE FILE [TEMPLATE FILE]... | --json FILE",
+    "[TEMPLATE] FILE [TEMPLATE FILE]...",
     Flag("prefix", "The folder of keys to read", default=None, metavar="PREFIX"),
-    switch("json", "Write the keys as a JSON document with their types, without a template"),
+    choice("format", "json writes the keys with their types, and needs no template", ("json",)),
     _ALLOW_EMPTY,
     _EXACT,
-    Flag(
-        "lists",
-        "For --json on etcd: the --lists of the import  [json]",
-        default=None,
-        metavar="FORM",
-        parse=_list_form,
-    ),
+    choice("lists", "For --format json on etcd: the --lists of the import  [json]", LIST_FORMS),
     switch("allow-stale", "If the store is down, keep the files, warn, and exit with 0"),
     switch("follow", "Keep running, and render again after each change"),
     Flag("check", "Shell command that must accept the new contents, in {file}", metavar="CHECK"),
@@ -88,10 +76,10 @@ def _list_form(text: str) -> str:
     ),
 )
 def render(args: Args) -> None:
-    """Writes the keys under a prefix to files, as typed JSON or through Jinja2 templates.
+    """Writes the keys under a prefix as typed JSON, or through templates.
 
     # Keep a JSON file of settings current, and tell the program about each change
-    kvnode render --json settings.json --prefix /shop/ --follow \\
+    kvnode render --format json settings.json --prefix /shop/ --follow \\
         --reload 'systemctl reload shop'
 
     # Try a template, and print the result
@@ -101,13 +89,14 @@ def render(args: Args) -> None:
     kvnode render nginx.conf.j2 /etc/nginx/nginx.conf --prefix /web/ --follow \\
         --check 'nginx -t -c {file}' --reload 'nginx -s reload'
 
-    With --json, /shop/db/port with the value 5432 becomes {"db": {"port": 5432}}. Each value has
-    the type that it had in its imported file.
+    With --format json, /shop/db/port with the value 5432 becomes {"db": {"port": 5432}}. Each value
+    has the type that it had in its imported file.
 
-    With `--prefix /web/`, `{{ key("db/host") }}` in a template becomes the value of /web/db/host.
-    `key("port", 80)` has a default. A template can also call `keys("servers")`, `folders("sites")`,
-    `env("ZONE")` and `hostname()`. Values are text, so write `{% if key("debug") | bool %}`.
-    Templates are read at the start, and with --follow again at each SIGHUP.
+    With `--prefix /web/`, `{{ key("db/host") }}` in a Jinja2 template becomes the value of
+    /web/db/host. `key("port", 80)` has a default. A template can also call `keys("servers")`,
+    `folders("sites")`, `env("ZONE")` and `hostname()`. Values are text, so write
+    `{% if key("debug") | bool %}`. Templates are read at the start, and with --follow again at
+    each SIGHUP.
 
     You can give several pairs of a template and a file. They are rendered from the same revision,
     and share one --check and one --reload, which name them {file1}, {file2} and so on. After a
@@ -120,7 +109,7 @@ def render(args: Args) -> None:
     _check_placeholders(args, len(paths))
     prefix = as_folder(_prefix_flag(args))
     templates: list[Renderer]
-    if args.json:
+    if args.format:
         from kvnode.sidecar.typed_json import TypedJson
 
         templates = [TypedJson(args.exact, args.lists or "json")]
@@ -164,18 +153,20 @@ def render(args: Args) -> None:
 
 
 def _templates_and_files(args: Args) -> tuple[list[str], list[str]]:
-    if args.json:
-        [file] = positional(args, 1, "render --json takes the file to write, and no template")
+    if args.format:
+        [file] = positional(
+            args, 1, "render --format json takes the file to write, and no template"
+        )
         return [], [parse_output_path(file)]
     if args.lists:
-        raise Fault("--lists needs --json, because a template sees only keys", EXIT_ARGS)
+        raise Fault("--lists needs --format json, because a template sees only keys", EXIT_ARGS)
     templates = args.positional[::2]
     files = list(map(parse_output_path, args.positional[1::2]))
     if not files or len(templates) != len(files):
         raise Fault(
             "render takes a template and the file to write, or several such pairs",
             EXIT_ARGS,
-            "the file - prints the result, and --json FILE needs no template",
+            "the file - prints the result, and --format json FILE needs no template",
         )
     read = set(map(os.path.realpath, templates))
     written = set(map(os.path.realpath, files))

@@ -1,4 +1,4 @@
-"""`kvnode render --json`."""
+"""`kvnode render --format json`."""
 
 import json
 import os
@@ -11,7 +11,7 @@ from tests.integration.pipeline.store import StoreUnderTest
 from tests.support.clients.commands import in_background
 from tests.support.waiting import wait_until
 
-RENDER = "render --json out.json --prefix /p"
+RENDER = "render --format json out.json --prefix /p"
 DOWN = "--endpoints 127.0.0.1:1 --command-timeout 20ms"
 OUT = Path("out.json")
 
@@ -33,7 +33,7 @@ def test_it_has_the_types_of_nested_and_the_text_of_an_export(store: StoreUnderT
     with store.client.mirror("/p/") as mirror:
         assert rendered() == mirror.nested()
     assert OUT.stat().st_mode & 0o777 == 0o600
-    assert OUT.read_text() == store.run("render --json - --prefix /p")
+    assert OUT.read_text() == store.run("render --format json - --prefix /p")
     store.run("export --prefix /p --output exported.json")
     assert OUT.read_text() == Path("exported.json").read_text()
 
@@ -81,13 +81,14 @@ def test_an_outage_with_allow_stale(store: StoreUnderTest) -> None:
 @pytest.mark.parametrize(
     ("words", "cause"),
     [
-        ("--json", "takes the file to write"),
-        ("--json a.j2 out", "and no template"),
-        ("--json a.j2", "looks like a template"),
-        ("--json - --follow", "prints one result once"),
-        ("--json out --lists all", "must be json, numbered or padded"),
-        ("a.j2 out --lists numbered", "--lists needs --json"),
-        ("out.json", "--json FILE needs no template"),
+        ("--format json", "takes the file to write"),
+        ("--format json a.j2 out", "and no template"),
+        ("--format json a.j2", "looks like a template"),
+        ("--format yaml out", "json"),
+        ("--format json - --follow", "prints one result once"),
+        ("--format json out --lists all", "numbered"),
+        ("a.j2 out --lists numbered", "--lists needs --format json"),
+        ("out.json", "--format json FILE needs no template"),
     ],
 )
 def test_wrong_arguments(store: StoreUnderTest, words: str, cause: str) -> None:
