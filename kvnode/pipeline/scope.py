@@ -6,7 +6,6 @@ works on a folder inside it.
 """
 
 from collections.abc import Iterable
-from dataclasses import replace
 
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
@@ -16,7 +15,7 @@ from kvnode.pipeline.keys import Exclusions, as_optional, as_patterns, printable
 from kvnode.pipeline.prefix_counts import maybe_count, note_stored_matches, refuse_unmatched
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.environments import Environment, publications_here
-from kvnode.pipeline.source.kinds import read_source, resolve
+from kvnode.pipeline.source.kinds import note_source_matches
 
 State = tuple[Client | RecordedPast, When]
 """A store at a revision or a time, or at its newest revision for 0."""
@@ -62,24 +61,20 @@ class Scope:
         for pattern in set(self._given.bare) - self._given.unmatched.keys():
             required.note_pattern(pattern)
         if required.unmatched and self._environment:
-            _note_source_matches(required, self._environment)
+            _search_source(required, self._environment)
         refuse_unmatched(required, from_file=self._from_file)
 
 
-def _note_source_matches(patterns: Exclusions, environment: Environment) -> None:
+def _search_source(patterns: Exclusions, environment: Environment) -> None:
     """A pattern that only holds back keys of the source matches nothing in the store."""
-    files, options = resolve(environment)
-    keys_only = replace(options, schema=None, checks_files=False, allow_encrypted=True)
     try:
-        records = read_source(files, patterns, keys_only).records
+        note_source_matches(patterns, environment)
     except SourceError as error:
         pattern = printable(next(iter(patterns.unmatched)))
         raise OptionError(
             f"the pattern to exclude '{pattern}' matches no stored key, and the source can't be "
             f"searched for it; repair that, or check out an earlier version\n{error.problems[0]}"
         ) from None
-    for record in records:
-        patterns.note_match(record.key)
 
 
 def environments_of(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -12,7 +13,7 @@ from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
 from kvnode.pipeline.deletion_limits import Limits
-from kvnode.pipeline.errors import OptionError, check_switches
+from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
 from kvnode.pipeline.keys import Exclusions, as_patterns
 from kvnode.pipeline.planning.comparison import Comparison, Target, compare
 from kvnode.pipeline.planning.plan_file import read_plan
@@ -24,8 +25,15 @@ from kvnode.pipeline.prefix_counts import maybe_count, note_stored_matches, refu
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.contents import SourceContents
 from kvnode.pipeline.source.environments import Environment
-from kvnode.pipeline.source.kinds import Source, hold_back, read_source, resolve, shape_of
-from kvnode.pipeline.source.options import PathName, ReadOptions
+from kvnode.pipeline.source.kinds import (
+    Source,
+    hold_back,
+    note_source_matches,
+    read_source,
+    resolve,
+    shape_of,
+)
+from kvnode.pipeline.source.options import FolderPattern, PathName, ReadOptions
 from kvnode.pipeline.source.schema import Schema
 from kvnode.pipeline.store_reader import StoreReader, despite_compactions, open_reader
 
@@ -160,6 +168,9 @@ def _read(
     contents = hold_back(contents, exclusions)
     note_stored_matches(exclusions, client, revision)
     refuse_unmatched(exclusions, from_file=set(options.own_exclude) - set(options.exclude))
+    for pattern in options.folder_patterns:
+        if pattern.needs_match:
+            _require_any_spelling(pattern, contents, client, prefix, revision)
     if options.prune or not contents.has_slashed_names:
         return contents
     records = despite_compactions(
@@ -167,6 +178,30 @@ def _read(
         revision,
     )
     return replace(contents, records=records)
+
+
+def _require_any_spelling(
+    pattern: FolderPattern,
+    contents: SourceContents,
+    client: Client | RecordedPast,
+    prefix: bytes,
+    revision: When,
+) -> None:
+    """Such as */password, which may be mistyped, or for a file of the folder that is not named."""
+    spellings = Exclusions(prefix, Exclusions(prefix, pattern.spellings).bare)
+
+    def lacks_match() -> bool:
+        return len(spellings.unmatched) == len(spellings.bare)
+
+    for key in contents.excluded:
+        spellings.note_match(key)
+    if lacks_match():
+        note_stored_matches(spellings, client, revision)
+    if lacks_match():
+        with suppress(PipelineError):  # the folder may be no source as a whole
+            note_source_matches(spellings, pattern.folder)
+    if lacks_match():
+        refuse_unmatched(spellings, from_file=spellings.bare)
 
 
 def _count_kept(

@@ -154,6 +154,14 @@ def hold_back(contents: SourceContents, exclusions: Exclusions) -> SourceContent
     return replace(contents, records=records, excluded=excluded)
 
 
+def note_source_matches(patterns: Exclusions, source: Source) -> None:
+    """Notes which patterns match a key of a source that is not imported. Errors: PipelineError."""
+    source, options = resolve(source, prefix=patterns.prefix)
+    for_keys = replace(options, schema=None, checks_files=False, allow_encrypted=True)
+    for record in read_source(source, patterns, for_keys).records:
+        patterns.note_match(record.key)
+
+
 def is_nested(data: Mapping[Any, Any], exact: bool) -> bool:
     """Returns whether a mapping is read like a JSON file, and not as keys and their values."""
     return exact or not all(isinstance(value, Data) for value in data.values())

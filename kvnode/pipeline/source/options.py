@@ -150,6 +150,18 @@ class Options(NamedTuple):
         return written | ({"files": msgspec.to_builtins(self.files)} if self.files else {})
 
 
+class FolderPattern(NamedTuple):
+    """A pattern to exclude from a folder's .kvnode.yml.
+
+    spellings: the pattern, and then its shorter forms for the keys of a part of that folder.
+    needs_match: each spelling is optional, but one of them must match.
+    """
+
+    folder: str
+    spellings: list[bytes]
+    needs_match: bool = False
+
+
 @dataclass(frozen=True)
 class ReadOptions:
     """All options of an import. `in_force` is their printed form.
@@ -164,7 +176,7 @@ class ReadOptions:
     schema, schema_name: the validator of a JSON Schema or None, and where it is from.
     allow_encrypted: accept settings whose values are ciphertext.
     single_values: see `Layout`.
-    exclude, own_exclude: the patterns of the caller, and those of all files .kvnode.yml.
+    exclude, folder_patterns: the patterns of the caller, and those of all files .kvnode.yml.
     environment, layers, max_deletes, cluster_id, root: an environment's name and its options.
     folders: for each source folder and each named file's folder, the patterns of the .kvnode.yml
         files above it, and last its own options.
@@ -188,7 +200,7 @@ class ReadOptions:
     allow_encrypted: bool = True
     single_values: frozenset[bytes] = frozenset()
     exclude: tuple[bytes, ...] = ()
-    own_exclude: tuple[bytes, ...] = ()
+    folder_patterns: tuple[FolderPattern, ...] = ()
     environment: str = ""
     layers: tuple[str, ...] = ()
     max_deletes: int | str | None = None
@@ -196,6 +208,11 @@ class ReadOptions:
     root: Options | None = None
     folders: Mapping[str, tuple[Options, ...]] = field(default_factory=dict)
     links: tuple[SourceLinks, ...] = ()
+
+    @property
+    def own_exclude(self) -> tuple[bytes, ...]:
+        """All spellings of `folder_patterns`."""
+        return tuple(each for pattern in self.folder_patterns for each in pattern.spellings)
 
     def exclusions(self) -> Exclusions:
         """Returns all patterns to exclude. None of them has noted a match yet."""

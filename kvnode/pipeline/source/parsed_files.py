@@ -130,9 +130,8 @@ def parse_documents(
         if not stem.isprintable():
             check_name(stem, 0, stem)
         file, all_roots, problems = _parse(text, file, options, allowance)
-        roots, profiles = choose_documents(all_roots, shape.documents)
-        if file.name and file.profile and file.profile not in shape.profiles:
-            roots = []
+        is_for_others = file.name and file.profile and file.profile not in shape.profiles
+        roots, profiles = choose_documents([] if is_for_others else all_roots, shape.documents)
         documents = [_document(root, folders, file, shape) for root in roots]
     except FormatError as error:
         error = with_table_hint(error, text, file.format)

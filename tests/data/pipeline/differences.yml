@@ -17,6 +17,9 @@ A pattern of keys must match, also in case, and a store takes no options of file
   - export --prefix /p/ --exclude manual
   - revert {last} --prefix /p/ --exclude manual
   - rollback --prefix /p/ --at 1 --allow-empty --exclude manual
+  a mistyped pattern for a named file:
+  - import c/db.yml --prefix /p/
+  - import c/db.yml --prefix /p/ --prune
   options of files with another store:
   - import --source-endpoints {url} --source-prefix /p/ --prefix /q/ --lists numbered
   - import --source-endpoints {url} --source-prefix /p/ --prefix /q/ --override
@@ -55,6 +58,9 @@ A profile's file holds later documents of its base file:
   - validate c --documents dev
   - validate c --show-keys
   - validate c --override --show-keys
+  a profile's file has the exclusions of its base file, and others are not consulted:
+  - import c/application-dev.yml --documents dev --prefix /p/
+  - validate c --documents dev
   the files of another program's profiles in a folder:
   - import c --documents dev --override --prefix /p/
   - import c --documents dev --override --prefix /p/ --ignore cart-prod.yml

@@ -19,6 +19,7 @@ from kvnode.pipeline.source.options import (
     OPTIONS_FILE,
     STDIN,
     Files,
+    FolderPattern,
     Options,
     ReadOptions,
     Shape,
@@ -58,7 +59,7 @@ def with_folder_options(options: ReadOptions, files: Files) -> ReadOptions:
         folders=folders,
         links=(*options.links, finder.links),
     )
-    return replace(options, own_exclude=tuple(_patterns_to_exclude(options, files)))
+    return replace(options, folder_patterns=tuple(_patterns_to_exclude(options, files)))
 
 
 def _check_patterns(options: Options, flags: Shape) -> None:
@@ -162,12 +163,12 @@ def _use_an_environment(file: OptionsFile) -> str:
     )
 
 
-def _patterns_to_exclude(options: ReadOptions, files: Files) -> Iterator[bytes]:
+def _patterns_to_exclude(options: ReadOptions, files: Files) -> Iterator[FolderPattern]:
     """A folder's patterns are written for the keys of the whole folder.
 
     The keys of a part of it lack the path to that part. So for the named file db.yml, and for the
-    subfolder db/, the pattern db/pw must also exclude pw. A part need not have all the folder's
-    keys, so its patterns may match nothing. The exception is a prune, which takes it for the whole.
+    subfolder db/, the pattern db/pw must also exclude pw. A pattern for other files of the folder
+    may match nothing, unless a prune takes the part for the whole.
     """
     prefix, root = options.prefix, options.root
 
@@ -177,20 +178,23 @@ def _patterns_to_exclude(options: ReadOptions, files: Files) -> Iterator[bytes]:
         return [rest for folder in folders for rest in exclusions.relative_to(folder)]
 
     if root:
-        yield from as_patterns(root.shape.exclude)
-    has_folder = any(map(os.path.isdir, files.paths))
+        for pattern in as_patterns(root.shape.exclude):
+            yield FolderPattern(root.directory, [pattern])
+    is_whole = options.prune or any(map(os.path.isdir, files.paths))
     for folder, (*parents, own) in options.folders.items():
         stems = [*_stems_of_named_settings(folder, options, files)]
         for parent in parents:
             start = parent.start_of(folder)
             for pattern in as_patterns(parent.shape.exclude):
-                yield as_optional(pattern)
-                yield from below(pattern, start, *stems, *(start + stem for stem in stems))
+                shorter = below(pattern, start, *stems, *(start + stem for stem in stems))
+                yield FolderPattern(parent.directory, [as_optional(pattern), *shorter])
         for pattern in as_patterns(own.shape.exclude):
-            shorter = below(pattern, *stems)
-            is_required = root or ((has_folder or options.prune) and not shorter)
-            yield pattern if is_required else as_optional(pattern)
-            yield from shorter
+            shorter, optional = below(pattern, *stems), as_optional(pattern)
+            if root or (is_whole and not shorter):
+                yield FolderPattern(own.directory, [pattern, *shorter])
+            else:
+                needs_match = bool(shorter) and pattern != optional
+                yield FolderPattern(own.directory, [optional, *shorter], needs_match)
 
 
 def _stems_of_named_settings(folder: str, options: ReadOptions, files: Files) -> Iterator[str]:
@@ -203,4 +207,8 @@ def _stems_of_named_settings(folder: str, options: ReadOptions, files: Files) ->
             format = files.format or detection.by_name(path)
             is_table = format == "json" and shape.key_template
             if format in detection.SETTINGS and not is_table and shape.file_names is not False:
-                yield f"{Path(path).stem}/"
+                stem = Path(path).stem
+                yield f"{stem}/"
+                for profile in shape.profiles:
+                    if stem.endswith(f"-{profile}"):
+                        yield stem.removesuffix(f"-{profile}") + "/"
