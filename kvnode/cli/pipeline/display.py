@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import chain, islice, pairwise, repeat, zip_longest
+from itertools import chain, islice, pairwise, repeat, starmap, zip_longest
 from typing import Any
 
 from kvnode.base.text.long_lists import LINES_MAX, first_lines
@@ -33,7 +33,6 @@ from kvnode.pipeline import (
     Change,
     Exported,
     History,
-    Origin,
     Overwritten,
     Plan,
     Result,
@@ -319,10 +318,8 @@ def _size_fields(name: str, size: Size) -> dict[str, object]:
 
 
 def _write_json_diff(plan: Plan, shown: ShownKeys, options: dict[str, Any]) -> None:
-    def row(change: Change, stamp: Stamp | None, origin: Origin | None) -> dict[str, object]:
+    def row(change: Change, stamp: Stamp | None) -> dict[str, object]:
         fields: dict[str, object] = {"action": change.action, **_field("key", change.key)}
-        if origin:
-            fields["origin"] = {"file": origin.file, "line": origin.line or None}
         if stamp:
             fields["last_change"] = {"revision": change.mod_revision, **stamp_text.as_json(stamp)}
         return fields | _value_fields(change, shown)
@@ -337,9 +334,17 @@ def _write_json_diff(plan: Plan, shown: ShownKeys, options: dict[str, Any]) -> N
         head["options"] = options
     if plan.overriding_nothing:
         head["overriding_nothing"] = plan.overriding_nothing
-    both = zip(plan.stamped_changes(), plan.changes_with_origins(), strict=True)
-    rows = (row(change, stamp, origin) for (change, stamp), (_, origin) in both)
-    _write_json_rows(head, "changes", rows)
+    # A job compares the further lines with those of a saved plan, which has no origins.
+    origins = (
+        {**_field("key", change.key), "file": origin.file, "line": origin.line or None}
+        for change, origin in plan.changes_with_origins()
+        if origin
+    )
+    sys.stdout.buffer.write(_json(head | {"origins": []}).removesuffix("]}").encode())
+    for number, fields in enumerate(origins):
+        sys.stdout.buffer.write(((", " if number else "") + _json(fields)).encode())
+    write_line('], "changes": [')
+    _end_json_rows(starmap(row, plan.stamped_changes()))
 
 
 def _write_json_history(
@@ -374,6 +379,10 @@ def _blame_fields(stored: KeyValue) -> dict[str, object]:
 def _write_json_rows(head: dict[str, Any], name: str, rows: Iterable[object]) -> None:
     """Prints one JSON object with a line for each row, so that it is never all in memory."""
     write_line(_json(head | {name: []}).removesuffix("]}"))
+    _end_json_rows(rows)
+
+
+def _end_json_rows(rows: Iterable[object]) -> None:
     for row, following in pairwise(chain(rows, [None])):
         write_line(_json(row) + ("" if following is None else ","))
     write_line("]}")

@@ -1,7 +1,7 @@
 """The options of a source. Those that decide which keys its files become are its *shape*.
 
 Options come from the caller, and from files named .kvnode.yml, which `options_file` reads. Before
-any data is read, `resolving` joins them all into one `ReadOptions`, which then never changes.
+any data is read, `resolve` in `kinds` joins them all into one frozen `ReadOptions`.
 """
 
 from __future__ import annotations

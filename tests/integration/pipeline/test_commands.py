@@ -213,7 +213,6 @@ def test_values_are_shown_only_on_request(store: StoreUnderTest) -> None:
     assert '(a.yml:1)\n    - "80"\n    + "80 "\n' in store.run("diff a.yml --show-values", 1)
     [last] = json.loads(store.run("blame -w json"))["keys"]
     del last["key"]
-    origin = {"file": "a.yml", "line": 1}
     assert json.loads(store.run("diff a.yml -w json", 1)) == {
         "revision": store.revision,
         "added": 0,
@@ -221,7 +220,8 @@ def test_values_are_shown_only_on_request(store: StoreUnderTest) -> None:
         "deleted": 0,
         "unchanged": 0,
         "overwritten": [last | {"first_key": "port", "keys": 1}],
-        "changes": [{"action": "changed", "key": "port", "origin": origin, "last_change": last}],
+        "origins": [{"key": "port", "file": "a.yml", "line": 1}],
+        "changes": [{"action": "changed", "key": "port", "last_change": last}],
     }
     [change] = json.loads(store.run("diff a.yml -w json --show-values", 1))["changes"]
     assert (change["previous"], change["value"]) == ("80", "80 ")

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from kvnode.client.recipes.key_codec import Path
-from kvnode.client.recipes.key_types import CONTINUED
+from kvnode.client.recipes.key_types import CONTINUED, NAME
 from kvnode.pipeline.formats.tree import LIST, NULL, Node
 from kvnode.pipeline.formats.tree_keys import Layout, UnfitNode
 from kvnode.pipeline.source.contents import Record
@@ -55,7 +55,7 @@ def encode_settings(
                 unfit.append(error)
                 continue
             records.append(Record(key, value, node.file, node.line, node.column, metadata))
-            if metadata:  # a slash in a name needs metadata
+            if path.roles.strip(NAME):  # it is empty for the usual names, which have no slash
                 has_slashed_names |= CONTINUED in path.roles
                 if is_path(path):
                     outline.paths.add(key)
