@@ -25,8 +25,8 @@ from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.pattern_limits import check_size
 from kvnode.pipeline.source import python_data
 from kvnode.pipeline.source.decoding.text import check_encoding
-from kvnode.pipeline.source.finding.swapped_links import SourceLinks
 from kvnode.pipeline.source.ignoring import IgnoreRules
+from kvnode.pipeline.source.swapped_links import SourceLinks
 
 OPTIONS_FILE = ".kvnode.yml"
 STDIN = "-"

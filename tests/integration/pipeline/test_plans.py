@@ -168,7 +168,9 @@ def test_random_stores_against_a_model(
         prune = rng.random() < 0.5
         client.put(rng.choice(keys), "1", lease=lease)
         source = {key: rng.choice("1112") for key in rng.sample(keys, 12)} | {"/p/n": str(turn)}
-        plan = pipeline.plan(client, source.items(), prefix="/p/", prune=prune, exclude="*.lock")
+        plan = pipeline.plan(
+            client, source.items(), prefix="/p/", prune=prune, exclude="optional:*.lock"
+        )
         written = {key: value for key, value in source.items() if not key.endswith(".lock")}
         compared, touched = written.keys() | prunable(), rng.choice(keys)
         if rng.random() < 0.6 or not client.delete(touched).deleted:

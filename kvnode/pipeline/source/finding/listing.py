@@ -18,9 +18,9 @@ from kvnode.pipeline.source.finding.file_options import FileOptions
 from kvnode.pipeline.source.finding.folder_options import folder_of
 from kvnode.pipeline.source.finding.profile_files import with_profiles
 from kvnode.pipeline.source.finding.search import FileFinder, Found, unreadable
-from kvnode.pipeline.source.finding.swapped_links import SourceLinks
 from kvnode.pipeline.source.ignoring import IgnoreRules, PathPatterns, ignore_pattern
 from kvnode.pipeline.source.options import STDIN, Files, Options, ReadOptions
+from kvnode.pipeline.source.swapped_links import SourceLinks
 
 _BELOW_THE_SOURCE = (
     "it takes paths below a source folder, one in each pattern and with forward slashes, "

@@ -23,9 +23,9 @@ from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.source.decoding import other_formats
 from kvnode.pipeline.source.finding.lake_tables import explain_table
-from kvnode.pipeline.source.finding.swapped_links import SourceLinks
 from kvnode.pipeline.source.ignoring import IgnoreRules
 from kvnode.pipeline.source.options import NO_OPTIONS, OPTIONS_FILE, STDIN, Shape
+from kvnode.pipeline.source.swapped_links import SourceLinks
 
 _OWN_FILE = re.compile(r"\.kvnode(\..*|[-_]?ignore|rc)?", re.IGNORECASE)
 _LIKE_OPTIONS = re.compile(
