@@ -26,6 +26,7 @@ GUIDES = (
     ("batch-ingestion", "Import data on a schedule"),
     ("batch-ingestion", "Publish from Python"),
     ("batch-ingestion", "Migrate from Consul"),
+    ("configure-applications", "Read typed settings from a JSON file"),
     ("configure-applications", "Render a configuration file from a template"),
     ("configure-applications", "Pass keys as environment variables"),
 )
