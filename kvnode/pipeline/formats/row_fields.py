@@ -50,6 +50,8 @@ def row_names(template: KeyTemplate, columns: list[list[bytes]]) -> list[bytes]:
     if template.exact or not all(map(all, columns)):
         return [row_name(template, parts) for parts in rows]
     pattern = template.pattern
+    if pattern == b"%b":  # the usual template is one field
+        return columns[0]
     return [pattern % parts for parts in rows]
 
 

@@ -7,7 +7,7 @@ a slice of either counts all the strings of the whole array.
 from collections.abc import Iterator, Sequence
 
 import pyarrow as pa
-from pyarrow import compute, types
+from pyarrow import types
 
 from kvnode.base.limits import MIB
 
@@ -64,6 +64,8 @@ def _lengths(array: pa.Array) -> Sequence[int]:
     if _is_view(array.type):  # pyarrow has no function for their lengths
         views = array.buffers()[1].slice(0, 4 * _INTS_PER_VIEW * (array.offset + len(array)))
         return memoryview(views).cast("i")[_INTS_PER_VIEW * array.offset :: _INTS_PER_VIEW]
+    from pyarrow import compute  # slow to import, and only dictionaries need it
+
     try:
         lengths = compute.binary_length(array).cast(pa.int64())
     except pa.ArrowNotImplementedError:
