@@ -79,14 +79,18 @@ async def whole_revisions(trial: Trial) -> None:
 
 
 async def own_write(trial: Trial) -> None:
-    """The program waits for its own put, whose event is delayed."""
+    """The program waits for its own put, whose event arrives only on the next connection."""
     await trial.connect(Rule.MIRROR_WAIT)
     mirror = await _TrialMirror(trial).open({})
-    trial.inject(faults.when(is_response(Kind.WATCH), faults.delay(0.3)))
-    put = trial.start_put()
-    revision = (await trial.reply(put.id)).get("revision", 0)
-    mirror.states[revision] = {put.key: put.value}
-    await mirror.view(revision)
+    with trial.injecting(drop_responses(lambda item: item.kind == Kind.WATCH)):
+        put = trial.start_put()
+        revision = (await trial.reply(put.id)).get("revision", 0)
+        mirror.states[revision] = {put.key: put.value}
+        waiting = mirror.request_view(revision)
+        # After this read, a binding that doesn't wait has had time to reply.
+        await trial.expect(trial.adapter.send("get", key=put.key), value=put.value)
+        trial.proxy.cut()
+    mirror.check(await trial.reply(waiting))
 
 
 async def other_keys(trial: Trial) -> None:
