@@ -61,9 +61,9 @@ export class Link {
     stream.connection.send(Opcode.TAKEN, [stream.id, bytes].map(encodeUint32));
   }
 
-  /** Sends a further request on a stream, if that is open. */
+  /** Sends a further request on a stream that its current connection has opened. */
   continueStream({ id, kind, connection }, body) {
-    if (!this.#requests.has(id) || !connection?.ready) return;
+    if (!this.#requests.has(id)) return;
     connection.send(Opcode.REQUESTS, [encodeRequest({ id, kind, sequence: 0n, body })]);
   }
 

@@ -152,7 +152,7 @@ export class Mirror {
   }
 
   #requestProgress() {
-    if (this.#created) Watch.requestProgress(this.#watch);
+    if (this.#created?.connection.ready) Watch.requestProgress(this.#watch);
   }
 
   // Follows the store until the mirror is closed.
