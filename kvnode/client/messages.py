@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
+from functools import lru_cache
 from typing import NamedTuple, SupportsInt
 
 from kvnode._core.codec import messages as codec
@@ -264,7 +265,7 @@ def publish_request(
         for key, given in (metadata or {}).items():
             if key not in bodies:
                 raise ValueError(f"metadata has the key {key!r}, but puts does not")
-            bodies[key] += encode_fields([(_PUT_METADATA, as_bytes(given))])
+            bodies[key] += _metadata_field(as_bytes(given))
         first = batch(list(bodies.values()))
     else:
         first = codec.encode_put_batch(list(puts), list(puts.values()))
@@ -280,6 +281,11 @@ def publish_request(
         excluded=patterns,
         message=reason,
     )
+
+
+@lru_cache  # an import gives most of its keys the same metadata
+def _metadata_field(metadata: bytes) -> bytes:
+    return encode_fields([(_PUT_METADATA, metadata)])
 
 
 def batch(bodies: Iterable[bytes]) -> bytes:

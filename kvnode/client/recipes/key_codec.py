@@ -20,7 +20,6 @@ An ordinary put may later add a value that is not JSON. That is read as text.
 import json
 import re
 from collections.abc import Collection, Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from typing import NamedTuple, Protocol
@@ -301,10 +300,11 @@ def needed_metadata(metadata: bytes, value: bytes) -> bytes:
     if kind == GUESS:
         return metadata
     runs = runs and runs_for(metadata, value)
-    with suppress(UnicodeDecodeError):
-        if kind in (TEXT, JSON) and not runs and _guessed_kind(value) == kind:
-            kind = GUESS
-    return _encoded(kind, levels, runs)
+    try:
+        is_guessed = kind in (TEXT, JSON) and not runs and _guessed_kind(value) == kind
+    except UnicodeDecodeError:
+        is_guessed = False
+    return _encoded(GUESS if is_guessed else kind, levels, runs)
 
 
 def _guessed_kind(data: bytes, lists: str = "json") -> str:
