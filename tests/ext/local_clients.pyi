@@ -1,7 +1,7 @@
 from collections.abc import Callable
 
+from kvnode.server.gateway.dispatch.dispatcher import Dispatcher
 from kvnode.server.gateway.responses.responses import ResponseWriter
-from kvnode.server.gateway.writes.dispatcher import Dispatcher
 
 class LocalClients(ResponseWriter):
     has_waited: bool

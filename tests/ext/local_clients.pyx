@@ -7,8 +7,9 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.envelope cimport STATE_REFUSED
 from kvnode._core.shared.codes cimport CODE_UNKNOWN_KIND, Code
-from kvnode.server.gateway.responses.responses cimport RequestHandle, ResponseWriter
-from kvnode.server.gateway.writes.dispatcher cimport Dispatcher, SessionPosition
+from kvnode.server.gateway.context.request_handle cimport RequestHandle, SessionPosition
+from kvnode.server.gateway.dispatch.dispatcher cimport Dispatcher
+from kvnode.server.gateway.responses.responses cimport ResponseWriter
 from kvnode.server.gateway.writes.proposer cimport Write
 
 

@@ -3,8 +3,8 @@
 import random
 
 from kvnode.config.memory_plan import GatewayBudget
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.grpc.connection import Connection, Http2
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from tests.ext.echo_calls import CHAT, ECHO, EchoMethods
 from tests.support.clients.h2_client import Pair, Transport, message
 

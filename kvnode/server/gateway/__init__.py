@@ -15,12 +15,15 @@ Each folder imports only from those below it in this list.
     maintenance  long jobs: hashes, snapshots, and requests to defragment or change the members
     auth         logins, passwords and tokens
     load         the load of each client, and rate limits
+    dispatch     validates key-value requests, and separates reads from writes
     writes       writes, from their admission to their result
     reads        reads, from their admission to their response
     watches      the events of each watcher
     leases       keep-alives, and queries of leases
     responses    sends each response to its client, and logs slow and refused requests
     grpc         gRPC over HTTP/2: connections, streams and calls
-    admission    who sends a request, whether they may, and whether there is memory for it
+    admission    who sends a request, and whether they may
+    memory       the memory that each client holds, and who waits for it
+    metering     counts the requests of each client
     context      the turns, deadlines, links to other processes, and views of database and cluster
 """

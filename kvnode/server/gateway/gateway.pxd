@@ -22,7 +22,7 @@ cdef class Gateway:
     cdef OpenProposals _proposals
     cdef NativePort _native
     cdef object _own_responses, _lease_calls, _compactions, _hashes
-    cdef object _writers, _http2, _dispatcher, _accounts, _scheduler
+    cdef object _writers, _http2, _accounts, _scheduler
     cdef public object cluster, paths, watches, ports, readiness, on_session_lost, on_removed
     cdef public bint quarantined, applier_ready, waiting, will_flush
 

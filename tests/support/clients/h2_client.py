@@ -21,8 +21,8 @@ import h2.events
 import h2.settings
 
 from kvnode.config.memory_plan import GatewayBudget
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.grpc.connection import Connection, Http2
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from tests.ext.echo_calls import CHAT, ECHO, FLOOD, LONG, SHARED, EchoMethods
 from tests.support.servers.authority import client_context
 

@@ -5,7 +5,7 @@ from libc.stdint cimport uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.shared.codes cimport Code
-from kvnode.server.gateway.admission.memory_accounts cimport Account
+from kvnode.server.gateway.memory.accounts cimport Account
 
 
 cdef class RequestReports:

@@ -8,7 +8,7 @@ Invariants:
 
 from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.shared.codes cimport CODE_OK
-from kvnode.server.gateway.admission.memory_accounts cimport client_of
+from kvnode.server.gateway.memory.accounts cimport client_of
 
 from kvnode.base import codes
 from kvnode.base.codes import STATUS, Grpc

@@ -24,9 +24,9 @@ from kvnode.server.gateway.context.callers import Caller
 from kvnode.server.gateway.context.cluster_view import ClusterView
 from kvnode.server.gateway.context.database_view import DatabaseView
 from kvnode.server.gateway.context.turns import TurnScheduler
+from kvnode.server.gateway.dispatch.own_requests import OwnRequests
 from kvnode.server.gateway.load.rate_limits import RateLimits
 from kvnode.server.gateway.responses.request_log import RequestLog
-from kvnode.server.gateway.writes.own_requests import OwnRequests
 
 if TYPE_CHECKING:
     from kvnode.server.gateway.auth.jwt_tokens import SignedTokens

@@ -26,7 +26,7 @@ from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.admission.admission import Admission, Login
 from kvnode.server.gateway.auth.stored_users import StoredUsers
 from kvnode.server.gateway.context.cluster_view import ClusterView
-from kvnode.server.gateway.writes.own_requests import OwnRequests
+from kvnode.server.gateway.dispatch.own_requests import OwnRequests
 
 TTL_DEFAULT = 300.0
 TICKS_PER_TTL = 16

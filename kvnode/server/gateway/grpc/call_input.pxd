@@ -5,9 +5,9 @@ from libc.stdint cimport uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode.server.gateway.admission.admission cimport Admission
-from kvnode.server.gateway.admission.memory_accounts cimport MemoryAccounts
 from kvnode.server.gateway.grpc.stream_state cimport Stream
 from kvnode.server.gateway.grpc.streams cimport Streams
+from kvnode.server.gateway.memory.accounts cimport MemoryAccounts
 
 
 cdef class CallInput:

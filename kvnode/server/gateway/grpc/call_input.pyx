@@ -29,8 +29,6 @@ from kvnode._core.shared.codes cimport CODE_OK, CODE_RATE_LIMITED, NEED_NOTHING,
 from kvnode._core.shared.meters cimport Counter
 from kvnode._core.shared.work cimport DECODED_PER_WORK, WORK_PYTHON, WORK_REQUEST, count_work
 from kvnode.server.gateway.admission.admission cimport is_unresolved
-from kvnode.server.gateway.admission.load_meter cimport name_client
-from kvnode.server.gateway.admission.memory_accounts cimport REFUSE
 from kvnode.server.gateway.grpc.calls cimport (
     GRPC_INTERNAL,
     GRPC_RESOURCE_EXHAUSTED,
@@ -48,6 +46,8 @@ from kvnode.server.gateway.grpc.stream_state cimport (
     metadata_of,
     starts_with,
 )
+from kvnode.server.gateway.memory.accounts cimport REFUSE
+from kvnode.server.gateway.metering.load_meter cimport name_client
 
 from kvnode._core.shared import metrics
 from kvnode._core.shared.refusals import report_limit

@@ -6,8 +6,8 @@ from libcpp.deque cimport deque
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_slice
-from kvnode.server.gateway.admission.memory_accounts cimport AccountHolder, MemoryAccounts
 from kvnode.server.gateway.grpc.stream_state cimport SLOTS, Slot, Stream
+from kvnode.server.gateway.memory.accounts cimport AccountHolder, MemoryAccounts
 
 cdef enum:
     FRAME_HEADER_BYTES = 9

@@ -39,8 +39,8 @@ from libc.string cimport memcpy
 from kvnode._core.bytes.buf cimport kv_load_be32
 from kvnode._core.shared.work cimport BYTES_PER_WORK, count_work
 from kvnode.net.nghttp2 cimport *
-from kvnode.server.gateway.admission.memory_accounts cimport REFUSE
 from kvnode.server.gateway.grpc.stream_state cimport BRIEF, LASTING, NO_SLOT
+from kvnode.server.gateway.memory.accounts cimport REFUSE
 
 cdef enum:
     PREFACE_BYTES = 24

@@ -52,7 +52,7 @@ cdef class CallTransport:
         return False
 
     cdef uint32_t account(self, CallHandle call) noexcept:
-        """Returns the number of the client's account (admission/memory_accounts)."""
+        """Returns the number of the client's account (memory/accounts)."""
         return 0
 
     cdef uint32_t user(self, CallHandle call) noexcept:

@@ -4,9 +4,9 @@ from typing import Final
 
 from kvnode.base.connections.source_address import SocketAddress
 from kvnode.server.gateway.admission.admission import Admission
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.grpc.python_calls import InProcessStreams
 from kvnode.server.gateway.grpc.session import SessionOwner
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 
 class Http2(InProcessStreams):
     buffer: Final[bytearray]

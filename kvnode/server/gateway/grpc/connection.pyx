@@ -28,11 +28,11 @@ from libcpp.vector cimport vector
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_trim, kv_slice
 from kvnode._core.shared.work cimport QUEUE_WORK, work_done
 from kvnode.net.nghttp2 cimport NGHTTP2_NO_ERROR
-from kvnode.server.gateway.admission.memory_accounts cimport GO, REFUSE, AccountHolder
 from kvnode.server.gateway.grpc.calls cimport CallHandle
 from kvnode.server.gateway.grpc.python_calls cimport InProcessStreams
 from kvnode.server.gateway.grpc.session cimport Http2Session, SessionOwner
 from kvnode.server.gateway.grpc.stream_state cimport CALL_RESET, CALL_UNUSED, NO_SLOT, Stream
+from kvnode.server.gateway.memory.accounts cimport GO, REFUSE, AccountHolder
 
 from kvnode._core.shared import connection_errors
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES

@@ -3,11 +3,11 @@
 
 from libc.stdint cimport uint8_t, uint32_t
 
-from kvnode.server.gateway.admission.memory_accounts cimport Account
 from kvnode.server.gateway.grpc.call_input cimport CallInput
 from kvnode.server.gateway.grpc.calls cimport CallHandle
 from kvnode.server.gateway.grpc.stream_state cimport Stream
 from kvnode.server.gateway.grpc.streams cimport Streams
+from kvnode.server.gateway.memory.accounts cimport Account
 
 
 cdef class LocalClient:

@@ -3,10 +3,10 @@ from typing import Final
 
 from kvnode.base.connections.authors import ClientIdentity
 from kvnode.base.connections.source_address import SocketAddress
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode.server.gateway.grpc.call_input import CallInput
 from kvnode.server.gateway.grpc.calls import MethodHandler
 from kvnode.server.gateway.grpc.streams import Streams
+from kvnode.server.gateway.memory.accounts import AccountHolder, MemoryAccounts
 
 class PythonCall:
     path: Final[str]

@@ -18,7 +18,6 @@ from libc.stdint cimport uint64_t
 from kvnode._core.bytes.buf cimport kv_load_be32, kv_put_bytes
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.shared.work cimport WORK_PYTHON, count_work
-from kvnode.server.gateway.admission.memory_accounts cimport REFUSE, AccountHolder, client_of
 from kvnode.server.gateway.grpc.calls cimport (
     GRPC_INTERNAL,
     GRPC_RESOURCE_EXHAUSTED,
@@ -32,6 +31,7 @@ from kvnode.server.gateway.grpc.stream_state cimport (
     metadata_of,
     write_prefix,
 )
+from kvnode.server.gateway.memory.accounts cimport REFUSE, AccountHolder, client_of
 
 from kvnode._core.shared import connection_errors
 from kvnode._core.shared.refusals import report_refused_call

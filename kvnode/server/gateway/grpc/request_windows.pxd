@@ -5,9 +5,9 @@ from libc.stdint cimport int32_t, int64_t
 from libcpp.set cimport set as ordered_set
 
 from kvnode.net.nghttp2 cimport nghttp2_session
-from kvnode.server.gateway.admission.memory_accounts cimport AccountHolder
 from kvnode.server.gateway.grpc.call_queue cimport CallQueue
 from kvnode.server.gateway.grpc.stream_state cimport Stream
+from kvnode.server.gateway.memory.accounts cimport AccountHolder
 
 cdef enum:
     STREAM_WINDOW = 1048576

@@ -1,4 +1,4 @@
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder
+from kvnode.server.gateway.memory.accounts import AccountHolder
 
 class RequestWindows:
     def __init__(self, holder: AccountHolder) -> None: ...

@@ -10,7 +10,7 @@ from kvnode.server.gateway.grpc.stream_state cimport is_unary
 
 from kvnode._core.shared import metrics
 from kvnode.base.codes import NEEDS, Need
-from kvnode.server.gateway.admission.load_meter import kind_of_rpc
+from kvnode.server.gateway.metering.load_meter import kind_of_rpc
 
 WAITING_PATHS = (b"/v3lockpb.Lock/Lock", b"/v3electionpb.Election/Campaign")
 """The unary methods that wait for another call."""

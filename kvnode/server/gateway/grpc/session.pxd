@@ -5,7 +5,6 @@ from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode.net.nghttp2 cimport nghttp2_frame, nghttp2_session
-from kvnode.server.gateway.admission.memory_accounts cimport Account
 from kvnode.server.gateway.grpc.call_queue cimport CallQueue
 from kvnode.server.gateway.grpc.flood_detector cimport FloodDetector
 from kvnode.server.gateway.grpc.ping_acks cimport PingAcks
@@ -13,6 +12,7 @@ from kvnode.server.gateway.grpc.python_calls cimport InProcessStreams
 from kvnode.server.gateway.grpc.request_headers cimport RequestHeaders
 from kvnode.server.gateway.grpc.request_windows cimport RequestWindows
 from kvnode.server.gateway.grpc.stream_state cimport Stream
+from kvnode.server.gateway.memory.accounts cimport Account
 
 
 cdef class SessionOwner:

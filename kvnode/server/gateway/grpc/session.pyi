@@ -2,8 +2,8 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.base.connections.source_address import SocketAddress
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder
 from kvnode.server.gateway.grpc.python_calls import InProcessStreams
+from kvnode.server.gateway.memory.accounts import AccountHolder
 
 class SessionOwner: ...
 

@@ -25,7 +25,6 @@ from libc.string cimport memcpy
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_grow, kv_put_bytes
 from kvnode._core.shared.work cimport DECODED_PER_WORK, WORK_STEP, count_work, work_done
 from kvnode.net.nghttp2 cimport *
-from kvnode.server.gateway.admission.memory_accounts cimport GO, LARGE_READ, REFUSE, AccountHolder
 from kvnode.server.gateway.grpc.allocator cimport sparing_allocator
 from kvnode.server.gateway.grpc.call_queue cimport FRAME_HEADER_BYTES
 from kvnode.server.gateway.grpc.ping_acks cimport ack_ping, is_ack_due, send_delayed_ack
@@ -46,6 +45,7 @@ from kvnode.server.gateway.grpc.stream_state cimport (
     Route,
     is_open,
 )
+from kvnode.server.gateway.memory.accounts cimport GO, LARGE_READ, REFUSE, AccountHolder
 
 from kvnode._core.shared import refusals
 from kvnode.base.connections.source_address import address_of

@@ -20,8 +20,8 @@ from kvnode._core.bytes.buf cimport (
     kv_store_be32,
 )
 from kvnode._core.bytes.slices cimport bytes_of
-from kvnode.server.gateway.admission.memory_accounts cimport Account
 from kvnode.server.gateway.grpc.calls cimport PREFIX_BYTES, CallHandle, SharedBytes
+from kvnode.server.gateway.memory.accounts cimport Account
 
 # The life cycle of a call. A call can end while it is NEW, and then its method never hears of it.
 #

@@ -7,11 +7,11 @@ from libcpp.vector cimport vector
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.shared.codes cimport Code
 from kvnode.server.gateway.admission.admission cimport Admission
-from kvnode.server.gateway.admission.memory_accounts cimport Account, MemoryAccounts
 from kvnode.server.gateway.admission.request_reports cimport RequestReports
 from kvnode.server.gateway.grpc.calls cimport CallHandle, CallTransport, MethodHandler, SharedBytes
 from kvnode.server.gateway.grpc.routes cimport RouteTable
 from kvnode.server.gateway.grpc.stream_state cimport CallPhase, Route, Stream, is_open
+from kvnode.server.gateway.memory.accounts cimport Account, MemoryAccounts
 
 
 cdef class Streams(CallTransport):

@@ -3,10 +3,10 @@ from typing import Final
 
 from kvnode.base.connections.authors import ClientIdentity
 from kvnode.server.gateway.admission.admission import Admission
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.admission.request_reports import RequestReports
 from kvnode.server.gateway.grpc.calls import CallTransport
 from kvnode.server.gateway.grpc.routes import RouteTable
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 
 class Streams(CallTransport):
     accounts: Final[MemoryAccounts]

@@ -27,14 +27,6 @@ from libc.string cimport memcpy, memset
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_u8
 from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
 from kvnode._core.shared.work cimport WORK_PYTHON, count_work
-from kvnode.server.gateway.admission.memory_accounts cimport (
-    LARGE_READ,
-    NODE_ACCOUNT,
-    REFUSE,
-    STREAM,
-    STREAM_ROOM,
-    client_of,
-)
 from kvnode.server.gateway.grpc.calls cimport (
     GRPC_CANCELLED,
     GRPC_CODES,
@@ -60,6 +52,14 @@ from kvnode.server.gateway.grpc.stream_state cimport (
     is_unary,
     reserve_output,
     write_prefix,
+)
+from kvnode.server.gateway.memory.accounts cimport (
+    LARGE_READ,
+    NODE_ACCOUNT,
+    REFUSE,
+    STREAM,
+    STREAM_ROOM,
+    client_of,
 )
 
 from kvnode._core.shared import metrics

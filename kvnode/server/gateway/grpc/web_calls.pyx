@@ -13,10 +13,10 @@ Invariants:
 
 from libc.stdint cimport UINT64_MAX, uint8_t
 
-from kvnode.server.gateway.admission.memory_accounts cimport author_of_account
 from kvnode.server.gateway.grpc.calls cimport GRPC_OK, CallHandle, MethodHandler
 from kvnode.server.gateway.grpc.stream_state cimport CALL_RESET, Stream, metadata_of
 from kvnode.server.gateway.grpc.streams cimport Streams
+from kvnode.server.gateway.memory.accounts cimport author_of_account
 
 from kvnode._core.shared import connection_errors
 

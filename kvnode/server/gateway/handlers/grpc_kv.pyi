@@ -1,8 +1,8 @@
 from collections.abc import Callable
 
+from kvnode.server.gateway.dispatch.dispatcher import Dispatcher
 from kvnode.server.gateway.grpc.calls import MethodHandler
 from kvnode.server.gateway.responses.responses import GrpcResponseWriter
-from kvnode.server.gateway.writes.dispatcher import Dispatcher
 
 METHODS: tuple[tuple[bytes, int, bool], ...]
 

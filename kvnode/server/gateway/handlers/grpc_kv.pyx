@@ -13,17 +13,18 @@ Invariants:
      REFUSE, and the call is refused.
 """
 
-from libc.stdint cimport uint8_t
+from libc.stdint cimport uint64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.kv_messages cimport RangeReq, decode_range
 from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.shared.codes cimport *
-from kvnode.server.gateway.admission.memory_accounts cimport GO, REFUSE
+from kvnode.server.gateway.context.request_handle cimport RequestHandle
+from kvnode.server.gateway.dispatch.dispatcher cimport Dispatcher
 from kvnode.server.gateway.grpc.calls cimport CallHandle, CallTransport, MethodHandler
+from kvnode.server.gateway.memory.accounts cimport GO, REFUSE
 from kvnode.server.gateway.reads.read_queue cimport READ_SERIALIZABLE, READ_STREAM
-from kvnode.server.gateway.responses.responses cimport GrpcResponseWriter, RequestHandle
-from kvnode.server.gateway.writes.dispatcher cimport Dispatcher
+from kvnode.server.gateway.responses.responses cimport GrpcResponseWriter
 
 METHODS = (
     (b"/etcdserverpb.KV/Range", KIND_RANGE, False),
@@ -66,8 +67,9 @@ cdef class KvMethods(MethodHandler):
         )
         cdef RangeReq req
         cdef Code code
+        cdef uint64_t executing_bytes = self.dispatcher.scheduler.held_bytes()
         self.writer.request_turn(self.wake)
-        if self.dispatcher.accounts.for_execution(self.dispatcher.held_bytes() + n) == REFUSE:
+        if self.dispatcher.accounts.for_execution(executing_bytes + n) == REFUSE:
             code = CODE_TOO_MANY_REQUESTS
         elif method == KIND_RANGE_STREAM:
             code = decode_range(p, n, &req) or check_range(&req)
@@ -80,7 +82,7 @@ cdef class KvMethods(MethodHandler):
             # an `arrived_us` of 0, so the HTTP/2 layer reports it.
             ref.arrived_us = self.calls.take_start(call)
             code = self.dispatcher.take(&ref, method, NULL, p, n)  # gRPC has no sessions
-        if self.dispatcher.accounts.for_execution(self.dispatcher.held_bytes()) != GO:
+        if self.dispatcher.accounts.for_execution(self.dispatcher.scheduler.held_bytes()) != GO:
             self.dispatcher.accounts.set_overloaded(True)  # stop reading now, not after this turn
         if code:
             self.dispatcher.writers.slow.note_refusal(&ref, method, kv_slice(p, n), code)

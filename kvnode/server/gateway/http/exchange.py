@@ -25,7 +25,7 @@ from urllib.parse import unquote
 
 from kvnode._core.shared import connection_errors
 from kvnode.base.connections.source_address import SocketAddress
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder
+from kvnode.server.gateway.memory.accounts import AccountHolder
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]

@@ -26,7 +26,6 @@ from kvnode.base import limits
 from kvnode.base.connections.authors import author_of
 from kvnode.base.connections.peer_certificate import common_name, named_user
 from kvnode.base.connections.source_address import address_of
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder
 from kvnode.server.gateway.handlers.calls import spawn
 from kvnode.server.gateway.http.exchange import (
     App,
@@ -39,6 +38,7 @@ from kvnode.server.gateway.http.exchange import (
 from kvnode.server.gateway.http.http1_parser import HttpError, RequestHead, RequestParser
 from kvnode.server.gateway.http.json_requests import body_bytes_max, refuse_large_body
 from kvnode.server.gateway.http.site import HttpSite
+from kvnode.server.gateway.memory.accounts import AccountHolder
 
 log = logging.getLogger("gateway")
 

@@ -12,7 +12,6 @@ import asyncio
 
 from kvnode._core.shared import connection_errors, metrics, refusals
 from kvnode.base.limits import HTTP_STALL_SECONDS
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode.server.gateway.grpc.web_calls import WebCall
 from kvnode.server.gateway.http.exchange import (
     App,
@@ -23,6 +22,7 @@ from kvnode.server.gateway.http.exchange import (
     text_response,
 )
 from kvnode.server.gateway.http.http1_parser import expects_continue, join_headers
+from kvnode.server.gateway.memory.accounts import AccountHolder, MemoryAccounts
 
 
 class Http2Exchange(Exchange):

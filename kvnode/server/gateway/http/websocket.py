@@ -29,8 +29,8 @@ from websockets.server import ServerProtocol
 
 from kvnode._core.shared import connection_errors, refusals
 from kvnode.base import limits
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder
 from kvnode.server.gateway.http.exchange import App, Exchange, HttpResponse, Request, ResponseState
+from kvnode.server.gateway.memory.accounts import AccountHolder
 
 STEP_BYTES = 2048
 STEP_SECONDS = 0.001

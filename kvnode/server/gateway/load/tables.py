@@ -1,4 +1,4 @@
-"""The recent load of one gateway, and its report. `admission/load_meter` does the counting.
+"""The recent load of one gateway, and its report. `metering/load_meter` does the counting.
 
 `kvnode top` shows which clients and keys cause the load. Clients are counted exactly, with a row
 for each client label. Keys are too many for that, so their load is estimated from samples.
@@ -27,10 +27,10 @@ from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_name, a
 from kvnode.base.limits import LOAD_CLIENTS_MAX, LOAD_NAMES_MAX, LOAD_ROWS_PER_COLUMN
 from kvnode.base.text.log_text import log_text
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.server.gateway.admission.load_meter import Row
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.context.callers import Caller
 from kvnode.server.gateway.load.rate_limits import Label, RateLimits
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
+from kvnode.server.gateway.metering.load_meter import Row
 
 OTHERS = b"(others)"
 NO_FOLDER = b"(no folder)"

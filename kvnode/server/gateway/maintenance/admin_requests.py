@@ -17,7 +17,7 @@ from kvnode.server.gateway.context.cluster_view import ClusterView
 from kvnode.server.gateway.context.deadlines import Deadlines
 from kvnode.server.gateway.context.links import ReconnectingLink
 from kvnode.server.gateway.context.turns import TurnScheduler
-from kvnode.server.gateway.writes.own_requests import PendingCallbacks
+from kvnode.server.gateway.dispatch.own_requests import PendingCallbacks
 
 APPLIED_POLL_SECONDS = 0.002
 

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from kvnode._core.shared.counters import QUARANTINE, QUARANTINE_PENDING, SharedCounters
 from kvnode.base.codes import STATUS, Code
 from kvnode.server.gateway.context.cluster_view import ClusterView
+from kvnode.server.gateway.dispatch.dispatcher import Dispatcher
 from kvnode.server.gateway.grpc.connection import Http2
-from kvnode.server.gateway.writes.dispatcher import Dispatcher
 
 
 @dataclass

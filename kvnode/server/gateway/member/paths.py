@@ -16,18 +16,20 @@ from kvnode.base.codes import Code
 from kvnode.base.limits import ENTRY_BYTES_MAX, GRPC_OVERHEAD_BYTES, MIB
 from kvnode.config.node_config import Config
 from kvnode.server.gateway.admission.admission import Admission
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.context.cluster_view import ClusterView
 from kvnode.server.gateway.context.database_view import DatabaseView
 from kvnode.server.gateway.context.deadlines import Deadlines
 from kvnode.server.gateway.context.links import ReconnectingLink
 from kvnode.server.gateway.context.turns import TurnScheduler
+from kvnode.server.gateway.dispatch.dispatcher import Dispatcher
+from kvnode.server.gateway.dispatch.own_requests import OwnRequests
 from kvnode.server.gateway.grpc.connection import Http2
 from kvnode.server.gateway.leases.lease_service import LeaseService
 from kvnode.server.gateway.maintenance.admin_requests import AdminRequests
 from kvnode.server.gateway.maintenance.hash_queue import HashQueue
 from kvnode.server.gateway.member.availability import Availability
 from kvnode.server.gateway.member.change_preparation import ChangePreparation
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from kvnode.server.gateway.reads.linearizable_reads import LinearizableReads
 from kvnode.server.gateway.reads.read_queue import ReadQueue
 from kvnode.server.gateway.responses.responses import (
@@ -36,9 +38,7 @@ from kvnode.server.gateway.responses.responses import (
     ResponseWriters,
 )
 from kvnode.server.gateway.writes.compaction_waiters import CompactionWaiters
-from kvnode.server.gateway.writes.dispatcher import Dispatcher
 from kvnode.server.gateway.writes.open_proposals import OpenProposals
-from kvnode.server.gateway.writes.own_requests import OwnRequests
 from kvnode.server.gateway.writes.proposer import Proposer
 from kvnode.server.gateway.writes.write_scheduler import WriteScheduler
 from kvnode.server.gateway.writes.write_shares import WriteShares
@@ -176,7 +176,7 @@ def create_paths(
     )
     availability = Availability(counters, cluster, dispatcher, http2)
     proposals = OpenProposals(
-        dispatcher, proposer, grpc_writer, consensus, cluster, turns, context.layout.member
+        scheduler, proposer, grpc_writer, consensus, cluster, turns, context.layout.member
     )
     return RequestPaths(
         admission=admission,

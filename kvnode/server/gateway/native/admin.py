@@ -27,11 +27,11 @@ from kvnode.base.connections.authors import ClientIdentity
 from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.system.clock import monotonic_us
 from kvnode.server.gateway.admission.admission import Admission
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.handlers.routes import NATIVE_HANDLERS, serve_native
 from kvnode.server.gateway.leases.lease_calls import LeaseCalls
 from kvnode.server.gateway.leases.lease_service import FRAME_OF
 from kvnode.server.gateway.member.local_member import LocalMember
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from kvnode.server.gateway.native.hello import (
     HelloExchange,
     close_after_bug,

@@ -9,8 +9,9 @@ from libcpp.vector cimport vector
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.shared.codes cimport Code
 from kvnode.net.zeromq.zmq_functions cimport Zmq, zmq_msg
-from kvnode.server.gateway.admission.memory_accounts cimport Account, AccountHolder, RequestHandle
 from kvnode.server.gateway.admission.request_reports cimport RequestReports
+from kvnode.server.gateway.context.request_handle cimport RequestHandle
+from kvnode.server.gateway.memory.accounts cimport Account, AccountHolder
 from kvnode.server.gateway.native.native_sockets cimport NativeSocket, NativeSockets
 from kvnode.server.gateway.responses.responses cimport ResponseWriter
 

@@ -67,7 +67,7 @@ from kvnode.net.native_messages cimport (
     write_header,
 )
 from kvnode.net.zeromq.zmq_functions cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
-from kvnode.server.gateway.admission.memory_accounts cimport NODE_ACCOUNT, REFUSE, client_of
+from kvnode.server.gateway.memory.accounts cimport NODE_ACCOUNT, REFUSE, client_of
 
 from kvnode._core.shared import metrics, refusals
 from kvnode.base.codes import STATUS

@@ -1,8 +1,8 @@
 from collections.abc import Callable
 
+from kvnode.server.gateway.dispatch.dispatcher import Dispatcher
 from kvnode.server.gateway.native.native_connections import NativeConnections
 from kvnode.server.gateway.native.native_streams import NativeStreams
-from kvnode.server.gateway.writes.dispatcher import Dispatcher
 
 class HeldRequest: ...
 

@@ -7,7 +7,7 @@ streams to `native_streams`. Rare messages (HELLO, administration) become events
 
 Two limits bound the memory for a connection. Its credit limits the bytes of its unanswered
 requests. The client is told that number, and loses the connection if it sends more. Its account
-counts the bytes that the gateway holds for it, including responses (admission/memory_accounts). An
+counts the bytes that the gateway holds for it, including responses (memory/accounts). An
 `AccountHolder` adds bytes to an account, and subtracts them again.
 
 `drain` always empties the ROUTER, so that libzmq holds nothing for long. But one message can hold a
@@ -71,7 +71,9 @@ from kvnode.net.native_messages cimport (
     read_header,
 )
 from kvnode.net.zeromq.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
-from kvnode.server.gateway.admission.memory_accounts cimport REFUSE, client_of
+from kvnode.server.gateway.context.request_handle cimport RequestHandle, SessionPosition
+from kvnode.server.gateway.dispatch.dispatcher cimport Dispatcher
+from kvnode.server.gateway.memory.accounts cimport REFUSE, client_of
 from kvnode.server.gateway.native.native_connections cimport (
     ACCEPTED,
     ClientConnection,
@@ -82,8 +84,6 @@ from kvnode.server.gateway.native.native_connections cimport (
 )
 from kvnode.server.gateway.native.native_sockets cimport NativeSocket
 from kvnode.server.gateway.native.native_streams cimport NativeStreams
-from kvnode.server.gateway.responses.responses cimport RequestHandle
-from kvnode.server.gateway.writes.dispatcher cimport Dispatcher, SessionPosition
 
 from kvnode._core.shared import connection_errors, metrics
 from kvnode._core.shared.refusals import NO_MEMORY
@@ -193,7 +193,7 @@ cdef class NativeRequests:
             return True
         # `held_bytes` lacks the writes that wait for the write window.
         has_held_writes = self.dispatcher.scheduler.held_clients > 0
-        is_congested = has_held_writes or self.dispatcher.held_bytes() >= COSTLY_BYTES
+        is_congested = has_held_writes or self.dispatcher.scheduler.held_bytes() >= COSTLY_BYTES
         return is_congested and self.is_moving()
 
     @property

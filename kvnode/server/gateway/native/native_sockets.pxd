@@ -3,7 +3,7 @@
 
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from kvnode.server.gateway.admission.memory_accounts cimport AccountHolder, MemoryAccounts
+from kvnode.server.gateway.memory.accounts cimport AccountHolder, MemoryAccounts
 from kvnode.server.gateway.native.zmtp cimport ClientFrames, Frame, RouterFrames
 
 cdef enum SocketState:

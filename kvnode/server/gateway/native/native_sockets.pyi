@@ -3,7 +3,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.base.connections.source_address import SocketAddress
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 
 class NativeSocket:
     ended: Final[bool]

@@ -8,12 +8,12 @@ from functools import partial
 from math import ceil
 
 from kvnode._core.shared import meters
-from kvnode.server.gateway.admission.memory_monitor import MemoryMonitor, ProcessMemory
 from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.gateway.http.site import HttpSite
 from kvnode.server.gateway.member.local_member import LocalMember
 from kvnode.server.gateway.member.paths import RequestPaths, batch_bytes_max
 from kvnode.server.gateway.member.readiness import Readiness
+from kvnode.server.gateway.memory.monitor import MemoryMonitor, ProcessMemory
 from kvnode.server.gateway.native.admin import NativeAdmin
 from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
 from kvnode.server.gateway.native.native_connections import NativeConnections

@@ -12,12 +12,12 @@ from kvnode.base.system.clock import random_u64
 from kvnode.config.node_config import Config
 from kvnode.server.gateway.context.cluster_view import ClusterView
 from kvnode.server.gateway.context.turns import QUIET_SECONDS, TurnScheduler
+from kvnode.server.gateway.dispatch.dispatcher import Dispatcher
 from kvnode.server.gateway.grpc.connection import Http2
 from kvnode.server.gateway.handlers.grpc_kv import METHODS, KvMethods
 from kvnode.server.gateway.handlers.routes import ALWAYS_SERVED, attach
 from kvnode.server.gateway.member.local_member import LocalMember
 from kvnode.server.gateway.responses.responses import GrpcResponseWriter
-from kvnode.server.gateway.writes.dispatcher import Dispatcher
 
 END_STREAMS_SECONDS = 0.2
 

@@ -41,10 +41,10 @@ from kvnode.base.limits import (
 )
 from kvnode.base.system.repeats import Repeats
 from kvnode.net.listening_sockets import peek
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder
 from kvnode.server.gateway.context.turns import QUIET_SECONDS, seconds_to_next
 from kvnode.server.gateway.grpc.connection import Connection, Http2
 from kvnode.server.gateway.handlers.calls import spawn
+from kvnode.server.gateway.memory.accounts import AccountHolder
 from kvnode.server.gateway.native.connector import RouterConnector
 from kvnode.server.gateway.ports.balancer import DEFER_SECONDS, ConnectionBalancer
 

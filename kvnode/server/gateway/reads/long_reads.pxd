@@ -12,12 +12,9 @@ from kvnode._core.mvcc.ranges cimport RangePhase, RangePosition, RangeState
 from kvnode._core.shared.codes cimport CODE_RAISED, Code
 from kvnode._core.storage.store cimport Status
 from kvnode._core.txn.read_only_txn cimport ReadOnlyTxn
+from kvnode.server.gateway.context.request_handle cimport RequestHandle
 from kvnode.server.gateway.grpc.calls cimport CallTransport
-from kvnode.server.gateway.responses.responses cimport (
-    RequestHandle,
-    ResponseWriter,
-    ResponseWriters,
-)
+from kvnode.server.gateway.responses.responses cimport ResponseWriter, ResponseWriters
 
 cdef enum LongReadMode:
     LONG_WHOLE = 0

@@ -87,16 +87,16 @@ from kvnode._core.txn.read_only_txn cimport (
     read_txn_init,
     read_txn_step,
 )
-from kvnode.server.gateway.admission.memory_accounts cimport (
+from kvnode.server.gateway.grpc.calls cimport GRPC_RESOURCE_EXHAUSTED
+from kvnode.server.gateway.memory.accounts cimport (
     GO,
-    REDUCED_ROOM,
     RANGE_STREAM,
+    REDUCED_ROOM,
     REFUSE,
     SMALL,
     Account,
     MemoryAccounts,
 )
-from kvnode.server.gateway.grpc.calls cimport GRPC_RESOURCE_EXHAUSTED
 from kvnode.server.gateway.responses.responses cimport call_of
 
 from kvnode._core.shared.refusals import report_limit

@@ -10,13 +10,10 @@ from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.revision_times cimport RevisionFinder
 from kvnode._core.shared.codes cimport CODE_RAISED, Code
 from kvnode.server.gateway.admission.admission cimport Admission
-from kvnode.server.gateway.admission.memory_accounts cimport MemoryAccounts
+from kvnode.server.gateway.context.request_handle cimport RequestHandle
+from kvnode.server.gateway.memory.accounts cimport MemoryAccounts
 from kvnode.server.gateway.reads.long_reads cimport LongReads, ReadStart
-from kvnode.server.gateway.responses.responses cimport (
-    RequestHandle,
-    ResponseWriter,
-    ResponseWriters,
-)
+from kvnode.server.gateway.responses.responses cimport ResponseWriter, ResponseWriters
 
 cdef enum:
     READ_SERIALIZABLE = 1  # needs no read index

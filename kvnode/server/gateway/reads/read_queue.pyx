@@ -8,7 +8,7 @@ serializable read needs none.
 
 Every valid Range and read-only Txn comes here, whatever its protocol. `linearizable_reads` requests
 the read indexes and supplies the snapshots. This module decides which read is answered when. A read
-that must wait is queued in its client's account (admission/memory_accounts).
+that must wait is queued in its client's account (memory/accounts).
 
 Invariants:
   1. A read is never answered using a read index that was requested before the read arrived. Reads
@@ -47,13 +47,7 @@ from kvnode._core.shared.work cimport (
     work_done,
 )
 from kvnode._core.storage.store cimport STATUS_PAUSED, Status
-from kvnode.server.gateway.admission.memory_accounts cimport (
-    GO,
-    NODE_ACCOUNT,
-    READS,
-    Account,
-    WaitingRequest,
-)
+from kvnode.server.gateway.memory.accounts cimport GO, NODE_ACCOUNT, READS, Account, WaitingRequest
 from kvnode.server.gateway.reads.long_reads cimport read_code, read_step
 
 cdef enum:

@@ -4,13 +4,9 @@ from libc.stdint cimport uint8_t, uint32_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.shared.codes cimport Code
-from kvnode.server.gateway.admission.memory_accounts cimport (
-    NODE_ACCOUNT,
-    NO_WAIT,
-    MemoryAccounts,
-    RequestHandle,
-)
+from kvnode.server.gateway.context.request_handle cimport NO_WAIT, RequestHandle
 from kvnode.server.gateway.grpc.calls cimport CallHandle, CallTransport
+from kvnode.server.gateway.memory.accounts cimport NODE_ACCOUNT, MemoryAccounts
 from kvnode.server.gateway.responses.slow_requests cimport SlowRequests
 
 

@@ -1,7 +1,7 @@
 from typing import Final
 
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.grpc.calls import CallTransport
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from kvnode.server.gateway.responses.slow_requests import SlowRequests
 
 class ResponseWriter: ...

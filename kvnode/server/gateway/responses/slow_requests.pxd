@@ -5,8 +5,9 @@ from libc.stdint cimport uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.shared.codes cimport CODE_OK, Code
-from kvnode.server.gateway.admission.memory_accounts cimport MemoryAccounts, RequestHandle
 from kvnode.server.gateway.admission.request_reports cimport RequestReports
+from kvnode.server.gateway.context.request_handle cimport RequestHandle
+from kvnode.server.gateway.memory.accounts cimport MemoryAccounts
 
 cdef enum:
     NO_START = 0

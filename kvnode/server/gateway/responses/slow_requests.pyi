@@ -1,8 +1,8 @@
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.admission.request_reports import RequestReports
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 
 def outline(message: memoryview) -> dict[int, tuple[int, memoryview, memoryview]]: ...
 

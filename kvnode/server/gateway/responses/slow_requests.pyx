@@ -20,16 +20,15 @@ from libc.string cimport memset
 from kvnode._core.bytes.protobuf_fields cimport Fields, delimited_number, fields_of, next_field
 from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.shared.meters cimport meter_now_ns
-from kvnode.server.gateway.admission.memory_accounts cimport (
+from kvnode.server.gateway.context.request_handle cimport (
     NO_WAIT,
     WAIT_EARLIER_WRITE,
     WAIT_ESTIMATE,
     WAIT_RANGE_SCANS,
     WAIT_UNREAD_OUTPUT,
     WAIT_WRITE_WINDOW,
-    Account,
-    client_of,
 )
+from kvnode.server.gateway.memory.accounts cimport Account, client_of
 
 from kvnode.base import codes
 

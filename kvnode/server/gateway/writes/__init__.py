@@ -2,7 +2,6 @@
 
 Read the modules in the order in which a write passes them:
 
-    dispatcher       validates it, and passes reads on to `reads`
     write_scheduler  decides when it may start, with `write_estimates` and `write_shares`
     proposer         batches it into a proposal (server/consensus)
     open_proposals   sends that proposal, and resends it if it is lost

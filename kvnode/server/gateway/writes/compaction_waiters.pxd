@@ -4,11 +4,8 @@
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 
 from kvnode._core.shared.codes cimport Code
-from kvnode.server.gateway.responses.responses cimport (
-    RequestHandle,
-    ResponseWriter,
-    ResponseWriters,
-)
+from kvnode.server.gateway.context.request_handle cimport RequestHandle
+from kvnode.server.gateway.responses.responses cimport ResponseWriter, ResponseWriters
 
 
 cdef class CompactionWaiters(ResponseWriter):

@@ -10,7 +10,7 @@ cdef class OpenProposal:  # in the order of the dataclass
     cdef public bint clients_wait, repeated
 
 cdef class OpenProposals:  # in the order of the dataclass
-    cdef public object dispatcher, proposer, grpc_writer, consensus, cluster
+    cdef public object scheduler, proposer, grpc_writer, consensus, cluster
     cdef public TurnScheduler turns
     cdef public object log_folder
     cdef public dict open

@@ -44,8 +44,8 @@ from kvnode.server.gateway.context.cluster_view import ClusterView
 from kvnode.server.gateway.context.links import ReconnectingLink
 from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.gateway.responses.responses import ResponseWriter
-from kvnode.server.gateway.writes.dispatcher import Dispatcher
 from kvnode.server.gateway.writes.proposer import Proposer
+from kvnode.server.gateway.writes.write_scheduler import WriteScheduler
 
 log = logging.getLogger("gateway")
 
@@ -75,7 +75,7 @@ class OpenProposal:
 
 @dataclass(eq=False, repr=False)
 class OpenProposals:
-    dispatcher: Dispatcher
+    scheduler: WriteScheduler
     proposer: Proposer
     grpc_writer: ResponseWriter
     consensus: ReconnectingLink
@@ -169,7 +169,7 @@ class OpenProposals:
 
     def is_full(self) -> bool:
         """Return whether so many requests are open that clients are not read."""
-        return self.dispatcher.overloaded or self.proposer.own_open_count > OWN_OPEN_MAX
+        return self.scheduler.overloaded or self.proposer.own_open_count > OWN_OPEN_MAX
 
     def is_moving(self) -> bool:
         """Return whether a result has arrived lately, or the wait for one has just begun."""

@@ -8,7 +8,8 @@ from libcpp.vector cimport vector
 
 from kvnode._core.codec.envelope cimport ResultGroup
 from kvnode._core.shared.codes cimport Code
-from kvnode.server.gateway.admission.memory_accounts cimport MemoryAccounts, RequestHandle
+from kvnode.server.gateway.context.request_handle cimport RequestHandle
+from kvnode.server.gateway.memory.accounts cimport MemoryAccounts
 from kvnode.server.gateway.responses.responses cimport ResponseWriter, ResponseWriters
 from kvnode.server.gateway.writes.compaction_waiters cimport CompactionWaiters
 

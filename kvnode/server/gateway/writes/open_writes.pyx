@@ -43,7 +43,7 @@ from kvnode._core.codec.field_numbers cimport TAG_TXN_RESPONSE_SUCCEEDED
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport Counter as MetricCounter, meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_response
-from kvnode.server.gateway.admission.memory_accounts cimport NODE_ACCOUNT
+from kvnode.server.gateway.memory.accounts cimport NODE_ACCOUNT
 from kvnode.server.gateway.responses.slow_requests cimport NO_START
 
 from kvnode._core.shared import metrics

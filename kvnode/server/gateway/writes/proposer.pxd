@@ -7,13 +7,10 @@ from libcpp.vector cimport vector
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.envelope cimport EnvelopeRequest
 from kvnode._core.shared.counters cimport SharedCounters
-from kvnode.server.gateway.admission.memory_accounts cimport MemoryAccounts, SessionPosition
 from kvnode.server.gateway.context.deadlines cimport Deadlines
-from kvnode.server.gateway.responses.responses cimport (
-    RequestHandle,
-    ResponseWriter,
-    ResponseWriters,
-)
+from kvnode.server.gateway.context.request_handle cimport RequestHandle, SessionPosition
+from kvnode.server.gateway.memory.accounts cimport MemoryAccounts
+from kvnode.server.gateway.responses.responses cimport ResponseWriter, ResponseWriters
 from kvnode.server.gateway.writes.compaction_waiters cimport CompactionWaiters
 from kvnode.server.gateway.writes.open_writes cimport OpenWrites
 

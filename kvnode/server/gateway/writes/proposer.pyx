@@ -44,7 +44,7 @@ from kvnode._core.codec.lease_messages cimport lease_grant_complete
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.counters cimport STORED_MAX
 from kvnode._core.shared.meters cimport meter_now_ns
-from kvnode.server.gateway.admission.memory_accounts cimport Account
+from kvnode.server.gateway.memory.accounts cimport Account
 from kvnode.server.gateway.writes.disk_pressure cimport PRESSURE_CRITICAL, disk_pressure_of
 from kvnode.server.gateway.writes.open_writes cimport GroupSlot
 

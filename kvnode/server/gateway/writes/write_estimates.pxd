@@ -7,7 +7,7 @@ from kvnode._core.bytes.buf cimport kv_arena, kv_slice
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.shared.codes cimport Code
 from kvnode._core.storage.store cimport STATUS_RAISED, Status
-from kvnode.server.gateway.admission.memory_accounts cimport WriteEstimate
+from kvnode.server.gateway.memory.accounts cimport WriteEstimate
 from kvnode.server.gateway.watches.watch_index cimport InterestIndex
 
 cdef inline bint estimate_has_started(WriteEstimate *estimate) noexcept nogil:

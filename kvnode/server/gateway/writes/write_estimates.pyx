@@ -98,7 +98,7 @@ from kvnode._core.storage.store cimport (
     scan_next,
     scan_range,
 )
-from kvnode.server.gateway.admission.memory_accounts cimport WriteSize
+from kvnode.server.gateway.memory.accounts cimport WriteSize
 
 from kvnode.base.limits import RESPONSE_BYTES_MAX
 

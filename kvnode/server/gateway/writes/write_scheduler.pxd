@@ -9,16 +9,11 @@ from kvnode._core.codec.request_checks cimport RequestShape
 from kvnode._core.shared.codes cimport Code
 from kvnode._core.storage.store cimport STATUS_RAISED, Status
 from kvnode.server.gateway.admission.admission cimport Admission
-from kvnode.server.gateway.admission.memory_accounts cimport (
-    Account,
-    MemoryAccounts,
-    SessionPosition,
-    WaitReason,
-    WaitingRequest,
-)
 from kvnode.server.gateway.context.deadlines cimport Deadlines
+from kvnode.server.gateway.context.request_handle cimport RequestHandle, SessionPosition, WaitReason
+from kvnode.server.gateway.memory.accounts cimport Account, MemoryAccounts, WaitingRequest
 from kvnode.server.gateway.reads.read_queue cimport ReadQueue
-from kvnode.server.gateway.responses.responses cimport RequestHandle, ResponseWriters
+from kvnode.server.gateway.responses.responses cimport ResponseWriters
 from kvnode.server.gateway.watches.watch_index cimport InterestIndex
 from kvnode.server.gateway.writes.proposer cimport Proposer, Write
 from kvnode.server.gateway.writes.write_shares cimport WriteShares
@@ -45,6 +40,7 @@ cdef class WriteScheduler:
         readonly uint64_t held_clients  # clients that the write window has stopped in this turn
         uint64_t window_sharers  # the same for the last turn; they divide the window
 
+    cdef uint64_t held_bytes(self) noexcept nogil
     cdef int submit(
         self,
         const RequestHandle *ref,

@@ -43,18 +43,20 @@ from kvnode._core.shared.work cimport (
     work_done,
 )
 from kvnode._core.storage.store cimport STATUS_OK, STATUS_PAUSED
-from kvnode.server.gateway.admission.memory_accounts cimport (
-    GO,
+from kvnode.server.gateway.context.request_handle cimport (
     NO_WAIT,
-    PLAIN_WRITES,
-    QUEUES,
-    READS,
-    VALUE_WRITES,
     WAIT_EARLIER_WRITE,
     WAIT_ESTIMATE,
     WAIT_RANGE_SCANS,
     WAIT_UNREAD_OUTPUT,
     WAIT_WRITE_WINDOW,
+)
+from kvnode.server.gateway.memory.accounts cimport (
+    GO,
+    PLAIN_WRITES,
+    QUEUES,
+    READS,
+    VALUE_WRITES,
     Queue,
 )
 from kvnode.server.gateway.watches.watch_hub cimport WatchHub
@@ -148,6 +150,15 @@ cdef class WriteScheduler:
     def check(self) -> None:
         """Asserts invariant 3. For tests."""
         assert self.proposer.open_scans() <= self.scans_max
+
+    cdef uint64_t held_bytes(self) noexcept nogil:
+        """Returns the size of the requests in execution: proposed writes, and queued reads."""
+        return self.proposer.held_bytes() + self.reads.held_bytes()
+
+    @property
+    def overloaded(self) -> bool:
+        """Whether so many requests are being executed that no client may be read."""
+        return self.accounts.for_execution(self.held_bytes()) != GO
 
     cdef int submit(
         self,

@@ -20,7 +20,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.trees import TREE_KEYS, TREE_LEASE_KEYS, TREE_REVS
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from kvnode.storage.scrub import ScanTotals, scan
 from tests.differential.generator import Op, is_read_only_txn
 from tests.differential.large_store import LargeStoreGenerator, numbered_key

@@ -18,10 +18,11 @@ from kvnode.base.system.system_calls import memfd_create
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.admission.admission import Admission
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.context.deadlines import Deadlines
+from kvnode.server.gateway.dispatch.dispatcher import Dispatcher
 from kvnode.server.gateway.grpc.connection import Http2
 from kvnode.server.gateway.handlers.grpc_kv import METHODS, KvMethods
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from kvnode.server.gateway.reads.read_queue import ReadQueue
 from kvnode.server.gateway.responses.responses import (
     GrpcResponseWriter,
@@ -29,7 +30,6 @@ from kvnode.server.gateway.responses.responses import (
     ResponseWriters,
 )
 from kvnode.server.gateway.writes.compaction_waiters import CompactionWaiters
-from kvnode.server.gateway.writes.dispatcher import Dispatcher
 from kvnode.server.gateway.writes.proposer import Proposer
 from kvnode.server.gateway.writes.write_scheduler import WriteScheduler
 from kvnode.server.gateway.writes.write_shares import WriteShares

@@ -7,8 +7,8 @@ from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.leases.lease_calls import METHODS
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import LeaseGrant, Put, PutBatch, Range
 from tests.support.clients.h2_client import Pair, message

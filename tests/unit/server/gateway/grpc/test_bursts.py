@@ -8,8 +8,8 @@ import pytest
 from kvnode._core.shared.work import count_python_task, work_done
 from kvnode.base.limits import KIB, MIB
 from kvnode.config.memory_plan import GatewayBudget
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.grpc.python_calls import PythonCall
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from tests.ext.echo_calls import ECHO, EchoMethods
 from tests.faults.memory.greedy_client import data, h2_frame, head, literal
 from tests.support.clients.h2_client import SECOND, Pair, Server, message

@@ -10,8 +10,8 @@ import h2.exceptions
 import pytest
 
 from kvnode.config.memory_plan import GatewayBudget
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.grpc.connection import Connection
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from tests.fuzz.fuzz_h2 import fuzz, mutate, session
 from tests.support.clients.h2_client import SECOND, SETTINGS_FRAME, Answer, Pair, Server, message
 

@@ -14,8 +14,8 @@ from kvnode.base.trees import TREE_REVS, TREE_STAMPS
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.proto.kvnodepb_pb2 import PublishRequest
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.grpc.calls import status_of
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from kvnode.storage.disk.disk_space import DiskPressure
 from tests.unit.server.gateway.one_member import CLUSTER, MEMBER, TERM, Call, OneMember
 

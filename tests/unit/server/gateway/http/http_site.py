@@ -13,11 +13,11 @@ from typing import Any, ClassVar
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.config.node_config import Config
 from kvnode.proto import rpc_pb2
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.handlers.errors import Refused
 from kvnode.server.gateway.handlers.rpc_table import RPCS
 from kvnode.server.gateway.http.server import HttpServer
 from kvnode.server.gateway.member.status import MemberStatus
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 WATCH, ALIVE = "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"

@@ -14,11 +14,11 @@ from kvnode.base import limits
 from kvnode.base.codes import Code, Grpc
 from kvnode.proto import kv_pb2
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder
 from kvnode.server.gateway.handlers.errors import Refused
 from kvnode.server.gateway.handlers.rpc_table import RPCS
 from kvnode.server.gateway.http.http1 import Http1Connection
 from kvnode.server.gateway.http.json_gateway import PATHS
+from kvnode.server.gateway.memory.accounts import AccountHolder
 from tests.support.waiting import async_wait_until
 from tests.unit.server.gateway.http.http_site import (
     ALIVE,

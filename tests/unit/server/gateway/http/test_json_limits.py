@@ -8,8 +8,8 @@ import pytest
 
 from kvnode.base import limits
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder
 from kvnode.server.gateway.http import json_requests
+from kvnode.server.gateway.memory.accounts import AccountHolder
 from tests.support.waiting import async_wait_until
 from tests.unit.server.gateway.http.http_site import PUT, FakeSite, Served, serve
 

@@ -15,9 +15,9 @@ from kvnode._core.shared import metrics
 from kvnode.base import limits
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.http import json_call, json_gateway
 from kvnode.server.gateway.http.websocket import STALL_INTERVALS
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from tests.support.clients.websocket import frame, upgrade
 from tests.support.waiting import async_wait_until
 from tests.unit.server.gateway.http.http_site import FakeSite, Served, parse_response

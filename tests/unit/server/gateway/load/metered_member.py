@@ -5,10 +5,10 @@ from google.protobuf.message import Message
 from kvnode.base.codes import Kind
 from kvnode.base.limits import MIB
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.gateway.load.rate_limits import RateLimits
 from kvnode.server.gateway.load.tables import LoadTables
+from kvnode.server.gateway.memory.accounts import AccountHolder, MemoryAccounts
 from kvnode.server.gateway.watches.watch_calls import WatchCalls
 from kvnode.server.gateway.watches.watch_hub import WatchHub
 from tests.unit.server.gateway.one_member import OneMember

@@ -12,8 +12,8 @@ from kvnode.base.limits import COMPACTION_WORK, KIB, RATE_LIMIT_REQUEST_BYTES, R
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.load.rate_limits import Target
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from tests.support.clients.h2_client import Pair, message
 from tests.unit.server.gateway.load.metered_member import HOST, ClientCall, MeteredMember
 

@@ -12,10 +12,10 @@ from kvnode.base.system.clock import monotonic_us
 from kvnode.config.node_config import Config
 from kvnode.net import native
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder
-from kvnode.server.gateway.admission.memory_monitor import MemoryMonitor
 from kvnode.server.gateway.context.cluster_view import ClusterView
 from kvnode.server.gateway.gateway import Gateway
+from kvnode.server.gateway.memory.accounts import AccountHolder
+from kvnode.server.gateway.memory.monitor import MemoryMonitor
 from tests.support.clients.binding import CANCEL, PING, PONG, RECEIVING, put
 from tests.support.in_memory.gateway import Applier, Call, applier, gateway, store
 from tests.support.in_memory.native_client import NativeClient

@@ -9,9 +9,9 @@ import pytest
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import monotonic_us
 from kvnode.net.native import Opcode, encode_message
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder
-from kvnode.server.gateway.admission.memory_monitor import MemoryMonitor
 from kvnode.server.gateway.gateway import Gateway
+from kvnode.server.gateway.memory.accounts import AccountHolder
+from kvnode.server.gateway.memory.monitor import MemoryMonitor
 from tests.support.clients.zmtp import COMMAND, GREETING, MORE, frame
 from tests.support.in_memory.gateway import Applier, applier, gateway, store
 from tests.support.in_memory.native_client import NativeClient

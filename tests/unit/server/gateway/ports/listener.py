@@ -11,8 +11,8 @@ import uvloop
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.net.tls.certificates import Certificates
 from kvnode.server.gateway.admission.admission import Admission
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.grpc.connection import Http2
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from kvnode.server.gateway.ports.balancer import ConnectionBalancer
 from kvnode.server.gateway.ports.listener import ClientListener
 from tests.ext.echo_calls import CHAT, ECHO, LONG, EchoMethods

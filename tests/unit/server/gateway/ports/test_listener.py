@@ -13,7 +13,7 @@ import pytest
 from kvnode.base.errors import ConfigError
 from kvnode.net.tls import handshake
 from kvnode.net.tls.certificates import Certificates
-from kvnode.server.gateway.admission import memory_accounts
+from kvnode.server.gateway.memory import accounts as memory_accounts
 from kvnode.server.gateway.ports import listener
 from kvnode.server.gateway.ports.listener import PREFACE
 from tests.support.clients.h2_client import message

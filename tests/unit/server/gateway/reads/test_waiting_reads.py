@@ -4,7 +4,7 @@ import pytest
 
 from kvnode.base.limits import MIB
 from kvnode.config.memory_plan import GatewayBudget
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from tests.oracle.requests import Put, Range, Txn
 from tests.support.clients.h2_client import Pair, message
 from tests.unit.server.gateway.one_member import Call, OneMember

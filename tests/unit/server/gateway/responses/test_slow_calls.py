@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from kvnode.config.memory_plan import GatewayBudget
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.grpc.connection import Http2
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 
 UNARY, STREAM = "/x.S/Unary", "/x.S/Stream"
 RECORDED_MAX = 64

@@ -11,8 +11,8 @@ from kvnode.base.codes import Kind
 from kvnode.base.wire import protos
 from kvnode.client.messages import batch, op_txn, put_request, txn_request
 from kvnode.config.memory_plan import GatewayBudget
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.grpc.connection import Http2
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from kvnode.server.gateway.responses import slow_log
 from kvnode.server.gateway.responses.log_fields import key_fields
 from kvnode.server.gateway.responses.slow_log import SlowLog, StageSampler

@@ -8,7 +8,7 @@ import pytest
 from kvnode._core.shared.counters import WRITE_WINDOW, SharedCounters
 from kvnode.base.limits import MIB, OPEN_SCANS_MAX
 from kvnode.config.memory_plan import GatewayBudget
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from kvnode.server.gateway.responses.slow_log import SlowLog
 from tests.oracle.requests import Delete, Put, Txn
 from tests.support.clients.h2_client import Pair, message

@@ -6,7 +6,7 @@ import pytest
 
 from kvnode._core.shared.counters import WRITE_WINDOW, SharedCounters
 from kvnode.config.memory_plan import GatewayBudget
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from tests.oracle.requests import Put, Range
 from tests.support.clients.h2_client import Pair, message
 from tests.unit.server.gateway.one_member import OneMember

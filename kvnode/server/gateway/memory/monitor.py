@@ -1,6 +1,6 @@
 """Keeps a gateway's measured memory within --max-all-clients-bytes.
 
-The accounts (`memory_accounts`) make clients wait long before this limit. But libzmq, OpenSSL and
+The accounts (`accounts`) make clients wait long before this limit. But libzmq, OpenSSL and
 the WebSocket library allocate on their own, and hostile input can cost them many times its size. So
 this module measures the process. At the limit, it disconnects the clients with the largest
 accounts. docs/internals/memory.md lists what a client can make the gateway allocate.
@@ -17,8 +17,8 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.limits import KIB, MIB
 from kvnode.base.system import malloc
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
 from kvnode.server.gateway.context.turns import QUIET_SECONDS, seconds_to_next
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 
 TICK_SECONDS = 0.01  # while clients hold much memory, and for BUSY_SECONDS after that
 BUSY_SECONDS = 1.0

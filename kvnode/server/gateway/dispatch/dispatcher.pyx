@@ -21,7 +21,6 @@ from kvnode._core.codec.request_checks cimport (
 )
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.kind_properties cimport is_batch, is_write
-from kvnode.server.gateway.admission.memory_accounts cimport GO
 from kvnode.server.gateway.reads.read_queue cimport READ_SERIALIZABLE, READ_TXN
 from kvnode.server.gateway.writes.disk_pressure cimport (
     PRESSURE_CRITICAL,
@@ -158,12 +157,3 @@ cdef class Dispatcher:
     def accept_requests(self) -> None:
         """Undoes `close`."""
         self.closed_code = CODE_OK
-
-    cdef uint64_t held_bytes(self) noexcept nogil:
-        """Returns the size of all unanswered requests: proposed writes, queued writes and reads."""
-        return self.proposer.held_bytes() + self.reads.held_bytes()
-
-    @property
-    def overloaded(self) -> bool:
-        """Whether so many requests are being executed that no client may be read."""
-        return self.accounts.for_execution(self.held_bytes()) != GO

@@ -24,7 +24,7 @@ from kvnode._core.bytes.protobuf_fields cimport Fields, delimited_number, fields
 from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.codec.field_numbers cimport *
 from kvnode._core.shared.codes cimport *
-from kvnode.server.gateway.admission.request_outline cimport count_fields, counts_as_write
+from kvnode.server.gateway.metering.request_outline cimport count_fields, counts_as_write
 
 cdef enum:
     SAMPLES_PER_STRIDE = 256  # then the stride doubles

@@ -7,8 +7,8 @@ from libcpp.string cimport string
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.shared.work cimport DECODED_PER_WORK, WORK_REQUEST
-from kvnode.server.gateway.admission.key_sampler cimport KeySampler
-from kvnode.server.gateway.admission.request_outline cimport count_items, counts_as_write, is_exempt
+from kvnode.server.gateway.metering.key_sampler cimport KeySampler
+from kvnode.server.gateway.metering.request_outline cimport count_items, counts_as_write, is_exempt
 
 cdef enum:
     CLIENT_NAME_BYTES_MAX = 64

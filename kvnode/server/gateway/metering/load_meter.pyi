@@ -1,7 +1,7 @@
 from collections.abc import Callable
 from typing import Final, final
 
-from kvnode.server.gateway.admission.key_sampler import KeySampler
+from kvnode.server.gateway.metering.key_sampler import KeySampler
 
 def kind_of_rpc(path: str) -> int: ...
 

@@ -6,9 +6,10 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_arena
 from kvnode._core.shared.codes cimport CODE_RAISED, Code
 from kvnode.server.gateway.admission.admission cimport Admission
-from kvnode.server.gateway.admission.memory_accounts cimport MemoryAccounts, SessionPosition
+from kvnode.server.gateway.context.request_handle cimport RequestHandle, SessionPosition
+from kvnode.server.gateway.memory.accounts cimport MemoryAccounts
 from kvnode.server.gateway.reads.read_queue cimport ReadQueue
-from kvnode.server.gateway.responses.responses cimport RequestHandle, ResponseWriters
+from kvnode.server.gateway.responses.responses cimport ResponseWriters
 from kvnode.server.gateway.writes.proposer cimport Proposer
 from kvnode.server.gateway.writes.write_scheduler cimport WriteScheduler
 
@@ -36,7 +37,6 @@ cdef class Dispatcher:
         const uint8_t *p,
         size_t n,
     ) except CODE_RAISED
-    cdef uint64_t held_bytes(self) noexcept nogil
     cdef Code take_range(
         self, const RequestHandle *ref, const uint8_t *p, size_t n
     ) except CODE_RAISED

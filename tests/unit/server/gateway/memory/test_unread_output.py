@@ -6,7 +6,7 @@ from google.protobuf.message import Message
 from kvnode.base.limits import GIB, MIB
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.server.gateway.admission.memory_accounts import MemoryAccounts
+from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from tests.support.clients.h2_client import Answer, Pair, message
 from tests.unit.server.gateway.load.metered_member import MeteredMember
 

@@ -2,7 +2,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode.base.connections.source_address import SocketAddress
-from kvnode.server.gateway.admission.load_meter import LoadMeter
+from kvnode.server.gateway.metering.load_meter import LoadMeter
 
 class MemoryAccounts:
     load: Final[LoadMeter]

@@ -13,8 +13,8 @@ from kvnode.base.codes import USER_NODE, Code
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.context.callers import Caller, Done
 from kvnode.server.gateway.context.turns import TurnScheduler
+from kvnode.server.gateway.dispatch.dispatcher import Dispatcher
 from kvnode.server.gateway.responses.responses import OwnResponses
-from kvnode.server.gateway.writes.dispatcher import Dispatcher
 
 TOKEN_MAX = 0xFFFFFFF0
 """A request number must fit into a 32-bit ID. The IDs above this have no special meaning."""

@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""The memory that a gateway holds for each client. See memory_accounts.pyx."""
+"""The memory that a gateway holds for each client. See accounts.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libcpp cimport bool as cpp_bool
@@ -7,7 +7,8 @@ from libcpp.list cimport list as linked_list
 from libcpp.vector cimport vector
 
 from kvnode._core.shared.work cimport BYTES_PER_WORK, count_work
-from kvnode.server.gateway.admission.load_meter cimport Client, LoadMeter
+from kvnode.server.gateway.context.request_handle cimport RequestHandle, SessionPosition
+from kvnode.server.gateway.metering.load_meter cimport Client, LoadMeter
 
 cdef enum:
     NODE_ACCOUNT = 0  # the number of the node's own account, which has no limit
@@ -35,15 +36,6 @@ cdef enum Queue:
     VALUE_WRITES  # their responses can contain stored values; also all native writes
     QUEUES
 
-# Why a write is not proposed yet. writes/write_scheduler returns the first reason that it finds.
-cdef enum WaitReason:
-    NO_WAIT
-    WAIT_EARLIER_WRITE  # an earlier write of its client waits in the same queue
-    WAIT_ESTIMATE  # the memory for its deletes and its response has not been estimated yet
-    WAIT_WRITE_WINDOW  # the write window is full, or its client has its share of it
-    WAIT_RANGE_SCANS  # the open writes have too many scans
-    WAIT_UNREAD_OUTPUT  # its client or the gateway has no memory for the response
-
 # Copies of the thresholds that C code reads. config/memory_plan explains each.
 cdef struct Thresholds:
     int64_t busy, connections, executing, executing_max, sorts, parallel_sorts, small
@@ -53,27 +45,6 @@ cdef struct Thresholds:
 # The thresholds that shrink as the connections themselves take memory (GatewayBudget.pools).
 cdef struct Pools:
     int64_t full, reservable, tight, responses, overdraft
-
-# Identifies a request. It stays safe to use after the client has gone.
-cdef struct RequestHandle:
-    uint16_t writer  # the number of its ResponseWriter
-    uint8_t kind  # of a native request
-    uint8_t wait_reason  # the last WaitReason that delayed a write
-    uint32_t account
-    uint32_t conn  # the writer defines the meaning of conn, reuse_count and id
-    uint32_t reuse_count
-    uint32_t id
-    uint32_t size  # of the request, in bytes
-    uint32_t expected  # the size of its client's recent responses; set by start_write
-    uint32_t reserved  # what the gateway has reserved for a write's response; set by start_write
-    uint32_t user  # as recorded in the Raft log; 0 is anonymous
-    uint64_t arrived_us  # monotonic; 0 if SlowRequests must ignore it
-
-# A write's position in its client's session. Sequence 0 means that it has no session.
-cdef struct SessionPosition:
-    uint64_t session
-    uint64_t sequence
-    uint64_t lowest  # the lowest sequence whose response the client still awaits
 
 # What a write, or one of its operations, will take. Both are in bytes.
 cdef struct WriteSize:

@@ -22,7 +22,7 @@ Invariants:
      So only `learn_name` calls it, when a request starts, and `bind` uses the cached name.
 """
 
-from kvnode.server.gateway.admission.request_outline cimport (
+from kvnode.server.gateway.metering.request_outline cimport (
     OTHER_KEY_WRITE,
     OTHER_READ,
     OTHER_WRITE,

@@ -29,7 +29,7 @@ Waiting could deadlock, because whoever waits may hold the memory that others wa
   anyway, at a low rate (`admit_next`, `move_ceiling`).
 
 At the hard limit, a client gets no more output while its unread output exceeds an equal share of
-the memory. The accounts can't see what libzmq and OpenSSL allocate. So `memory_monitor` measures
+the memory. The accounts can't see what libzmq and OpenSSL allocate. So `monitor` measures
 the process, and sets `exhausted`.
 
 docs/internals/memory.md has all rules, and config/memory_plan all thresholds. This module is not
@@ -49,7 +49,7 @@ from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.shared.codes cimport USER_NOBODY
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.work cimport CLIENT_WORK, WORK_PYTHON
-from kvnode.server.gateway.admission.load_meter cimport UNBOUND, name_client
+from kvnode.server.gateway.metering.load_meter cimport UNBOUND, name_client
 
 from kvnode._core.shared import metrics, refusals
 from kvnode._core.shared.connection_errors import log

@@ -4,7 +4,7 @@ from functools import partial
 
 from kvnode.base.limits import MIB
 from kvnode.config.memory_plan import GatewayBudget
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder, MemoryAccounts
+from kvnode.server.gateway.memory.accounts import AccountHolder, MemoryAccounts
 
 
 class Queue:

@@ -8,13 +8,13 @@ import pytest
 from kvnode._core.shared.connection_errors import rate_limit
 from kvnode.base.limits import KIB, MIB
 from kvnode.config.memory_plan import GatewayBudget
-from kvnode.server.gateway.admission.memory_accounts import AccountHolder, MemoryAccounts
-from kvnode.server.gateway.admission.memory_monitor import (
+from kvnode.server.gateway.context.turns import QUIET_SECONDS
+from kvnode.server.gateway.memory.accounts import AccountHolder, MemoryAccounts
+from kvnode.server.gateway.memory.monitor import (
     TICK_SECONDS,
     MemoryMonitor,
     ProcessMemory,
 )
-from kvnode.server.gateway.context.turns import QUIET_SECONDS
 
 LIMIT = 100 * MIB
 

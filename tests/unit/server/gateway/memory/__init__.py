@@ -1,0 +1,1 @@
+"""The tests of kvnode/server/gateway/memory/ that need no server."""
