@@ -18,7 +18,7 @@ all other buffers would shrink more. So it is counted once. Only memory that is 
 buffer has its usual size goes to the clients of further gateways. If some is left even then, the
 memtables may grow into half of it (`table_growth_within`).
 
-`GatewayBudget` turns one gateway's share into the thresholds at which its clients wait.
+`GatewayBudget` divides one gateway's share among the holders of its memory.
 """
 
 from typing import NamedTuple
@@ -91,21 +91,17 @@ def table_growth_within(spare: int) -> int:
 
 
 class GatewayBudget:
-    """Every threshold of a gateway's memory, in bytes. No other module scales a limit.
+    """Every size of a gateway's memory, in bytes. docs/internals/memory.md has the rules.
 
     `total` is the memory for all clients, and `client` that for one connection. `deletes` is the
     memory for a delete, or 0 without a memory limit.
 
-    A gateway charges each client for its requests and its unread output. Near a limit, large work
-    waits, and at the limit it is refused. Libraries take memory that nobody is charged for. So
-    the memory monitor also measures the growth of the process, and disconnects the largest clients.
-    The thresholds are separate caps, and don't add up to `total`.
+    What the clients are charged is at most the sum of five terms, which is `total`:
 
-    The thresholds for a client's unread output lie one `unread_step` apart. For example, a watch
-    that nobody reads stops at four steps. Large reads stop only at five, so they still run.
+        general + requests + sorts + responses + chunks
 
-    docs/internals/memory.md has the rules. `make data-rewrite` copies each threshold and its
-    comment into the reference.
+    The last four are pools. Each admits one oversized message besides, such as a response of 192
+    MiB, or the events of one revision.
     """
 
     def __init__(
@@ -114,70 +110,56 @@ class GatewayBudget:
         client: int = CLIENT_BYTES_DEFAULT,
         deletes: int = 0,
     ) -> None:
-        # What all clients may add to the gateway.
         self.total = total
-        # At this measured growth, the largest clients are disconnected.
-        self.evict_at = total * 95 // 100
-        # They are disconnected down to this, so that the next request doesn't start another round.
-        self.evict_to = total * 4 // 5
-        # Above this growth, free memory is returned to the system, so nobody is evicted for it.
-        self.collect_at = total // 2
-        # The free memory that malloc may keep, because returning it takes time.
-        self.slack = total // 16
-        # Above this charge, clients may be waiting, so the process is measured often.
-        self.busy = total // 32
-        # The connections themselves. They leave a quarter for their messages.
-        self.connections = total * 3 // 4
+
+        # --- the terms of the sum ---
+        # The connections, with their calls, watches and small messages.
+        self.general = total * 20 // 32
+        # Large requests that are arriving.
+        self.requests = total * 3 // 32
+        # The sort entries of sorted reads.
+        self.sorts = total // 32
+        # Large responses that are held whole: of writes, of native reads, and over JSON.
+        self.responses = total * 5 // 32
+        # The current chunks of lists and watches.
+        self.chunks = total * 3 // 32
+        # A message up to this size is small, and needs no pool.
+        self.small = 64 * KIB
+
+        # --- the parts of the general memory ---
+        # The connections themselves. The rest is for their calls.
+        self.general_connections = total * 18 // 32
+        # The same with half of each pool, which further connections reserve.
+        self.connections = total * 24 // 32
         # Above this, new TLS connections use small records, which saves each up to 32 KiB.
         self.many_connections = self.connections // 16
         # Requests in execution. Above this no client is read, because the WAL is behind.
         self.executing = min(total // 8, 96 * MIB)
         # Above this they are refused. It is higher, because many uploads can end in one turn.
         self.executing_max = max(total * 3 // 8, 160 * MIB)
-        # A native response. It is built whole, beside the requests and responses of others.
-        self.native_response = min(total * 3 // 8, RESPONSE_BYTES_MAX)
-        # The keys of all sorted reads. One sort may need all of it.
-        self.sorts = min(total * 5 // 8, 256 * MIB)
-        # Above this, sorts run one at a time, so that each can finish.
-        self.parallel_sorts = self.sorts // 8
-        # The events of one revision, which can't be split. Nobody is disconnected for this much.
-        self.revision = min(total * 3 // 4, deletes // 3 if deletes else total)
-        # One delete; 0 for no limit. It may take all the memory that the buffers would.
-        self.deletes = deletes
-        # The deletes that run at once, in all gateways. Other members add to the same entry.
-        self.parallel_deletes = deletes // 4
-        # The applier's responses to one batch of writes; 0 for no limit. Each process copies them.
-        self.results = deletes * 2 // 5
-        # What the applier's malloc may keep of them once they are sent. By itself it keeps 64 MiB.
-        self.results_slack = self.results // 4
         # The keys of all watches. The watches themselves need the other half.
         self.watched_keys = total // 2
         # The number of watches. Each takes about 160 bytes.
         self.watches = total // 256
-        # A client's requests, and its unread output. Above this in either, its calls are refused.
+
+        # --- the largest oversized messages ---
+        # A native response.
+        self.native_response = min(total * 3 // 8, RESPONSE_BYTES_MAX)
+        # The sort entries of one read.
+        self.sort = min(total * 5 // 8, 256 * MIB)
+        # The events of one revision, which can't be split.
+        self.revision = min(total * 3 // 4, deletes // 3 if deletes else total)
+
+        # --- one client ---
+        # Its requests, and its unread output, in the general memory. Above it, calls are refused.
         self.client = client
-        # Above this, a client is slowed down, so that it doesn't reach its limit.
-        self.client_busy = client // 2
-        # A client's large requests that arrive at once; also its long reads. Calls need the rest.
+        # Its large requests that arrive at once; also its long reads. Calls need the rest.
         self.uploads = client // 4
-        # A client may send this much before it learns that it must wait.
-        self.window = min(client // 8, 8 * MIB)
-        # Above this much data, queued calls get no flow-control window, so open ones keep theirs.
-        self.queued_data = self.window // 4
-        # The most that one call's unread output counts. Above it, its client's streams queue less.
-        self.unread_step = min(client, total // 4) // 8
-        # At this much unread output of a client, its RangeStreams wait.
-        self.unread_range_streams = 3 * self.unread_step
-        # Its watches wait. This is below the next thresholds, so reads and writes still run.
-        self.unread_streams = 4 * self.unread_step
-        # Its large reads wait.
-        self.unread_reads = 5 * self.unread_step
-        # Its writes that return values wait.
-        self.unread_writes = 6 * self.unread_step
-        # Its small calls wait. They stay a step below the limit, at which they would be refused.
-        self.unread_small = 7 * self.unread_step
-        # Its streams also wait above this real size, because a few huge revisions fill a gateway.
-        self.unread_real = total // 4
+        # It may send this much on one connection, and on one stream, before it must wait.
+        self.window = min(client // 8, total // 128, 8 * MIB)
+        self.stream_window = min(max(total // 4096, 16 * KIB), self.small - 1)
+        # Its unread small output. Watches stop at half of that, so that its calls still run.
+        self.unread = min(client, total // 4) * 7 // 8
         # The queue of a rate limit. It leaves a limited client memory for its keep-alives.
         self.rate_limit_queue = min(client // 8, 4 * MIB)
         # The same for the later messages of a client's limited streams.
@@ -186,23 +168,25 @@ class GatewayBudget:
         self.websocket_response = client // 4
         # A native client's waiting requests. Above its credit, they are mostly bookkeeping.
         self.native_waiting = client * 3 // 2
-        # A native client's responses besides the largest. Refusals can't wait, so they end here.
-        self.native_buffer = client * 4
-        # A response up to this size is small. It costs about as much as a connection.
-        self.small = 64 * KIB
 
-    def pools(self, connection_bytes: int) -> dict[str, int]:
-        """Returns the thresholds that shrink as the connections themselves take memory."""
-        # All messages. Allocators and libraries need the other three eighths for them.
-        full = (self.total - connection_bytes) * 5 // 8
-        return {
-            "full": full,
-            # Large requests and native responses may reserve up to this. Small calls need the rest.
-            "reservable": full * 3 // 4,
-            # Above this, large requests take turns and streams queue little, so that all fit.
-            "tight": full // 3,
-            # Above this much unsent output, large reads wait. TLS and transports copy it.
-            "responses": full // 4,
-            # Large reads get this much more after each stall, because some clients never read.
-            "overdraft": full // 128,
-        }
+        # --- the applier ---
+        # One delete; 0 for no limit. It may take all the memory that the buffers would.
+        self.deletes = deletes
+        # The deletes that run at once, in all gateways. Other members add to the same entry.
+        self.parallel_deletes = deletes // 4
+        # The applier's responses to one batch of writes; 0 for no limit. Each process copies them.
+        self.results = deletes * 2 // 5
+        # What the applier's malloc may keep of them once they are sent. By itself it keeps 64 MiB.
+        self.results_slack = self.results // 4
+
+        # --- the measured memory, which includes what libraries allocate ---
+        # At this growth, the largest clients are disconnected.
+        self.evict_at = total * 95 // 100
+        # They are disconnected down to this, so that the next request doesn't start another round.
+        self.evict_to = total * 4 // 5
+        # Above this growth, free memory is returned to the system, so nobody is evicted for it.
+        self.collect_at = total // 2
+        # The free memory that malloc may keep, because returning it takes time.
+        self.slack = total // 16
+        # Above this charge, the process is measured often.
+        self.busy = total // 32

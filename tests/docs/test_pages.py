@@ -3,7 +3,6 @@
 The tables of RPCs, flags, metrics and thresholds are generated here. KVNODE_REWRITE=1 updates them.
 """
 
-import inspect
 import os
 import re
 import subprocess
@@ -17,11 +16,8 @@ from pathspec import GitIgnoreSpec
 
 import kvnode
 from kvnode._core.shared.metrics import TABLE
-from kvnode.base.limits import MIB
 from kvnode.cli.catalog import COMMANDS
 from kvnode.config.etcd_flags import INERT, REFUSED
-from kvnode.config.loader import load_config
-from kvnode.config.memory_plan import GatewayBudget
 from kvnode.config.node_config import Config
 from kvnode.config.option_parsers import parse_list
 from kvnode.config.options import OPTIONS
@@ -104,26 +100,7 @@ def metrics() -> list[str]:
     return table("| name | type | |", ([f"`{row.name}`", row.kind, row.help] for row in TABLE))[:-1]
 
 
-def thresholds() -> list[str]:
-    """Each threshold's reason is the comment above it."""
-    commented = re.findall(r'# (.*)\n +(?:self\.|")?(\w+)', inspect.getsource(GatewayBudget))
-    reasons = {name: reason for reason, name in commented}
-    budgets = [GatewayBudget(), load_config([], {}, 512 * MIB).config.gateway_budget]
-    columns = [vars(budget) | budget.pools(0) for budget in budgets]
-
-    def cell(name: str, value: int) -> str:
-        return f"{value:,}" if name == "watches" else f"{value / MIB:.4g} MiB"
-
-    rows = (
-        [name, *(cell(name, column[name]) for column in columns), reasons[name]]
-        for name in columns[0]
-    )
-    return table("| threshold | default | under 512 MiB | what it bounds, and why |", rows)[:-1]
-
-
-@pytest.mark.parametrize(
-    "page, make", [("etcd", rpcs), ("node", flags), ("metrics", metrics), ("limits", thresholds)]
-)
+@pytest.mark.parametrize("page, make", [("etcd", rpcs), ("node", flags), ("metrics", metrics)])
 def test_table(page: str, make: Callable[[], list[str]]) -> None:
     tables.check(ROOT / f"docs/reference/{page}.md", make.__name__, make())
 

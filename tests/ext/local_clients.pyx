@@ -7,7 +7,7 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.envelope cimport STATE_REFUSED
 from kvnode._core.shared.codes cimport CODE_UNKNOWN_KIND, Code
-from kvnode.server.gateway.context.request_handle cimport RequestHandle, SessionPosition
+from kvnode.server.gateway.context.request_handle cimport NO_VALUES, RequestHandle, SessionPosition
 from kvnode.server.gateway.dispatch.dispatcher cimport Dispatcher
 from kvnode.server.gateway.responses.responses cimport ResponseWriter
 from kvnode.server.gateway.writes.proposer cimport Write
@@ -60,7 +60,8 @@ cdef class LocalClients(ResponseWriter):
                 body=slice_of(body),
                 scans=0,
                 deadline=dispatcher.proposer.deadlines.current(),
-                returns_values=False,
+                response_memory=NO_VALUES,
+                response_bytes=0,
             )
             dispatcher.proposer.add_write(&write)
         elif code:

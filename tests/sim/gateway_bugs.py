@@ -1,7 +1,5 @@
 """Deliberate bugs with several gateways. `bugs` lists and runs them."""
 
-import math
-
 from pytest import MonkeyPatch as Patch
 
 from kvnode._core.shared.counters import GATEWAY_LIVENESS, gateway_slot
@@ -40,7 +38,7 @@ def turn_reuses_an_old_snapshot(patch: Patch) -> None:
 
 def single_member_ignores_a_long_stall(patch: Patch) -> None:
     """A stalled gateway of a single member proposes all the writes that have waited for it."""
-    patch.setattr(paths, "Deadlines", lambda *arguments: Deadlines(*arguments[:3], math.inf))
+    patch.setattr(paths, "Deadlines", lambda *arguments: Deadlines(*arguments[:3]))
 
 
 OPTIONS = {

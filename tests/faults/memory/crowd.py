@@ -1,6 +1,7 @@
 """Many well-behaved clients that send large requests at once, over ZeroMQ, gRPC and JSON.
 
-They read all responses promptly, and never retry. So any refusal or disconnection is a failure.
+They read all responses promptly, so any refusal or disconnection is a failure. Only a native write
+may get TIMEOUT while it waits for memory. It is then sent again, as the protocol asks.
 """
 
 import asyncio
@@ -182,6 +183,10 @@ class NativeClient:
         state = MORE
         while state & (MORE | PART):
             code, state, body = await responses.get()
+            if code == Code.TIMEOUT:
+                async for count in self.send(request):
+                    yield count
+                return
             assert code == Code.OK, f"{Code(code).name} {bytes(body).decode(errors='replace')}"
             parts.append(body)
             if not state & PART:

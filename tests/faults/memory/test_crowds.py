@@ -1,15 +1,15 @@
 """Every large request gets its turn, and the gateway keeps its limit. `-rP` prints the figures.
 
-KVNODE_SEED changes the crowds of `test_search`.
+KVNODE_SEED changes the crowds of `test_search`. In each turn, the gateway also checks that its
+charged memory is within its sum (support/checkers/wakeups).
 """
 
 import asyncio
 import os
 import random
-import time
-from collections.abc import Iterator
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -17,52 +17,29 @@ import pytest
 from kvnode import Client
 from kvnode.base.codes import Code
 from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT, MIB
-from tests.faults.memory import crowd
+from tests.faults.memory import crowd, stalled
+from tests.faults.memory.bounded_node import bounded
 from tests.faults.memory.crowd import Plan, request_of
-from tests.faults.memory.storm import metric
 from tests.support.clients.binding import Binding
 from tests.support.servers.node import Node
-from tests.support.servers.process import anonymous_bytes
 
 MB = 1_000_000
 SEED = int(os.environ.get("KVNODE_SEED", 1))
 CHART_BYTES = 207 * MIB  # what the chart's limit of 512 MiB leaves to the clients
 
 
-@contextmanager
-def bounded(folder: Path, limit: int, stored: int, growth_max: int = 0) -> Iterator[Node]:
-    """Runs a node, and checks that its gateway keeps the limit without disconnecting anybody."""
-    flags = ("--gateways=1", f"--max-all-clients-bytes={limit}", f"--quota-backend-bytes={8 << 30}")
-    with Node(folder / "data", *flags) as node, ThreadPoolExecutor(1) as thread:
-        crowd.store(node, stored)
-        (pid,) = node.gateway_pids()
-        sizes = [anonymous_bytes(pid)]  # the resident size would include the database's pages
-        is_running = True
-
-        def sample() -> None:
-            while is_running:
-                sizes.append(anonymous_bytes(pid))
-                time.sleep(0.005)
-
-        thread.submit(sample)
-        started = time.monotonic()
-        try:
-            yield node
-        finally:
-            is_running = False
-            growth = max(sizes) - sizes[0]
-            print(f"the gateway grew by {growth // MIB} MiB in {time.monotonic() - started:.0f} s")
-        assert metric(node.port, "kvnode_clients_ended_total") == 0
-        assert growth <= (growth_max or limit)
-
-
-def check_crowd(folder: Path, limit: int, plans: list[Plan]) -> None:
+def check_crowd(folder: Path, limit: int, plans: list[Plan], frozen: Sequence[Plan] = ()) -> None:
     requests = [request for plan in plans for request in plan.requests]
-    stored = max(request.keys for request in requests) * crowd.VALUE_BYTES
+    stored = max(each.keys for plan in [*plans, *frozen] for each in plan.requests)
     protocols = {plan.protocol for plan in plans}
     kinds = {request.kind.name for request in requests}
     print(f"{len(plans)} clients, a limit of {limit // MIB} MiB, {protocols}, {kinds}")
-    with bounded(folder, limit, stored) as node:
+    with (
+        bounded(folder, limit, stored * crowd.VALUE_BYTES, frozen=len(frozen)) as node,
+        ExitStack() as stack,
+    ):
+        for protocol, (request,) in frozen:
+            stack.enter_context(stalled.freeze(node, protocol, request))
         outcomes = asyncio.run(crowd.run(node, plans))
         print(outcomes)
         assert outcomes == {"answered": len(requests)}
@@ -74,6 +51,17 @@ def random_crowd(seed: int, limits: list[int], times_limit: int) -> tuple[int, l
     return limit, crowd.random_plans(rng, limit, times_limit * limit)
 
 
+def random_frozen(seed: int, limit: int) -> list[Plan]:
+    """Returns up to six clients that will stop in the middle of a request or its response."""
+    rng = random.Random(-seed)
+    plans = []
+    for protocol in rng.choices(stalled.PROTOCOLS, k=rng.choice([0, 2, 4, 6])):
+        size = rng.randint(crowd.VALUE_BYTES, limit // 8)
+        request = request_of(rng.choice(crowd.READS + crowd.WRITES), min(size, 15 * MB), "json")
+        plans.append(Plan(protocol, [request]))
+    return plans
+
+
 @pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("seed", [36, 3, 4, 5, 22])
 def test_a_short_search(tmp_path: Path, seed: int) -> None:
@@ -81,10 +69,12 @@ def test_a_short_search(tmp_path: Path, seed: int) -> None:
     check_crowd(tmp_path, *random_crowd(seed, [64], times_limit=3))
 
 
-@pytest.mark.slow(seconds=15)
+@pytest.mark.slow(seconds=30)
 @pytest.mark.parametrize("trial", range(12))
 def test_search(tmp_path: Path, trial: int) -> None:
-    check_crowd(tmp_path, *random_crowd(SEED * 100 + trial, [64, 64, 96, 128, 256], times_limit=4))
+    seed = SEED * 100 + trial
+    limit, plans = random_crowd(seed, [64, 64, 96, 128, 256], times_limit=4)
+    check_crowd(tmp_path, limit, plans, random_frozen(seed, limit))
 
 
 @pytest.mark.slow(seconds=40)

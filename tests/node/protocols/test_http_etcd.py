@@ -229,6 +229,15 @@ def test_keep_alives_in_one_request(servers: list[int]) -> None:
     same(servers, "POST", "/v3/lease/keepalive", "")
 
 
+@pytest.mark.parametrize("body", ["{x", '{"ID":1', "[]", "x"])
+def test_an_invalid_first_message_of_a_stream(servers: list[int], body: str) -> None:
+    """For a keep-alive, etcd sends an empty 200, which looks like a renewal."""
+    same(servers, "POST", "/v3/maintenance/snapshot", body)
+    same(servers, "POST", "/v3/election/observe", body)
+    for path in "/v3/lease/keepalive", "/v3/watch":
+        assert ask(servers[0], "POST", path, body.encode(), {})[0] == 400
+
+
 def test_http2_without_tls_has_only_grpc(servers: list[int]) -> None:
     """With TLS, HTTP/2 also serves plain HTTP requests. See test_http2_etcd."""
     for port in servers:

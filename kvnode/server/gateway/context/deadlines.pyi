@@ -1,16 +1,20 @@
 from collections.abc import Callable
-from typing import final
+from typing import Final, final
 
 STANDSTILL_SECONDS: float
 
+def wait_seconds_max(request_seconds: float) -> float: ...
+
 @final
 class Deadlines:
+    wait_seconds_max: Final[float]
     def __init__(
         self,
         clock: Callable[[], float],
         call_later: Callable[..., object],
         timeout: float,
         stall_seconds_max: float = ...,
+        wait_seconds_max: float = ...,
     ) -> None: ...
     def attach(self, *, has_delayed_input: Callable[[], bool]) -> None: ...
     def set_timeout(self, timeout: float) -> None: ...

@@ -15,6 +15,9 @@ the gateway has read the request. Two cases need more care:
     only busy, and the timeout counts from the last result. Otherwise the end of a burst that takes
     20 s would time out on a healthy cluster.
 
+Those results may belong to later writes, which have overtaken the request. So the wait is capped
+too (`wait_seconds_max`), unless the gateway can see that the caller still waits.
+
 A single member has no timeout, so that its writes survive a slow disk. But if one of its gateways
 stalls, clients give up there and write through the others. So a *long stall* expires all requests
 that have reached the gateway, whatever their deadlines, and whether it has read them or not.
@@ -38,14 +41,31 @@ cdef enum:
     IDLE_ITERATIONS = 20  # of the event loop; a new connection needs a few until its first request
 
 
+def wait_seconds_max(double request_seconds) -> float:
+    """Returns how long later writes may overtake a write, given a cluster's request timeout.
+
+    With the time to commit, that makes two timeouts: 11 + 3 s (docs/concepts/failed-writes.md).
+    """
+    return 2 * request_seconds - MARGIN_SECONDS
+
+
 @cython.final
 cdef class Deadlines:
     """`clock` and `call_later` are the event loop's. `timeout` is in seconds, or infinite.
 
-    A stall of more than `stall_seconds_max` is a long one.
+    A stall of more than `stall_seconds_max` is a long one. `wait_seconds_max` holds on a single
+    member too.
     """
 
-    def __cinit__(self, clock, call_later, double timeout, double stall_seconds_max=INFINITY):
+    def __cinit__(
+        self,
+        clock,
+        call_later,
+        double timeout,
+        double stall_seconds_max=INFINITY,
+        double wait_seconds_max=INFINITY,
+    ):
+        self.wait_seconds_max = wait_seconds_max
         self.clock = clock
         self.call_later = call_later
         self.stall_seconds_max = stall_seconds_max
@@ -60,6 +80,7 @@ cdef class Deadlines:
 
     def set_timeout(self, double timeout) -> None:
         self.timeout = min(timeout, TIMEOUT_SECONDS_MAX)
+        self.has_timeout = timeout < TIMEOUT_SECONDS_MAX
 
     cpdef double current(self) except? -1:
         """Returns the deadline of the request that the gateway is handling now."""
@@ -159,12 +180,14 @@ cdef class Deadlines:
         Otherwise the request would count as new, however long it has waited.
         """
         deadline = self.current()
+        arrival = self.arrival()
 
         def resume_with_deadline(*arguments):
-            outer, self.resumed = self.resumed, self.after_wait(deadline)
+            outer = self.resumed, self.resumed_arrival
+            self.resumed, self.resumed_arrival = self.after_wait(deadline), arrival
             try:
                 resume(*arguments)
             finally:
-                self.resumed = outer
+                self.resumed, self.resumed_arrival = outer
 
         return resume_with_deadline

@@ -1,6 +1,8 @@
+# distutils: language = c++
 """What identifies a request from its arrival to its response, whatever its protocol."""
 
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
+from libcpp cimport bool as cpp_bool
 
 # Why a write is not proposed yet. writes/write_scheduler returns the first reason that it finds.
 cdef enum WaitReason:
@@ -10,6 +12,13 @@ cdef enum WaitReason:
     WAIT_WRITE_WINDOW  # the write window is full, or its client has its share of it
     WAIT_RANGE_SCANS  # the open writes have too many scans
     WAIT_UNREAD_OUTPUT  # its client or the gateway has no memory for the response
+
+# Where the memory for a write's response is reserved.
+cdef enum ResponseMemory:
+    NO_VALUES  # the write returns none
+    SMALL_RESPONSE  # in the general memory
+    LARGE_RESPONSE  # in a pool, by its estimate
+    WORST_CASE  # in a pool, without an estimate
 
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
@@ -21,8 +30,9 @@ cdef struct RequestHandle:
     uint32_t reuse_count
     uint32_t id
     uint32_t size  # of the request, in bytes
-    uint32_t expected  # the size of its client's recent responses; set by start_write
-    uint32_t reserved  # what the gateway has reserved for a write's response; set by start_write
+    uint32_t reserved  # the bytes for a write's response
+    uint8_t reserved_in  # a ResponseMemory
+    cpp_bool is_pooled  # the write itself counts in the pool of requests
     uint32_t user  # as recorded in the Raft log; 0 is anonymous
     uint64_t arrived_us  # monotonic; 0 if SlowRequests must ignore it
 

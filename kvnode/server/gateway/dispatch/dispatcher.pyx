@@ -115,8 +115,9 @@ cdef class Dispatcher:
         cdef uint64_t pressure = disk_pressure_of(self.proposer.counters)
         if pressure and (pressure == PRESSURE_CRITICAL or may_add_data(kind, p, n, &self.arena)):
             return CODE_NO_SPACE
-        self.scheduler.submit(ref, kind, position, kv_slice(p, n), &shape, self.max_request_bytes)
-        return CODE_OK
+        return self.scheduler.submit(
+            ref, kind, position, kv_slice(p, n), &shape, self.max_request_bytes
+        )
 
     cdef Code take_range(
         self, const RequestHandle *ref, const uint8_t *p, size_t n

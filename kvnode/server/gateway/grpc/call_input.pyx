@@ -47,6 +47,7 @@ from kvnode.server.gateway.grpc.stream_state cimport (
     starts_with,
 )
 from kvnode.server.gateway.memory.accounts cimport REFUSE
+from kvnode.server.gateway.memory.pools cimport REQUESTS, Pool
 from kvnode.server.gateway.metering.load_meter cimport name_client
 
 from kvnode._core.shared import metrics
@@ -186,7 +187,8 @@ cdef class CallInput:
         kv_put_bytes(&stream.input, p, n)
         if stream.input.err:
             raise MemoryError
-        self.accounts.count_in(stream.account, <int64_t> n)
+        if not stream.is_input_covered:
+            self.accounts.count_in(stream.account, <int64_t> n)
         return 0
 
     cdef bint enforce_size(self, Stream *stream, uint64_t size) except -1:
@@ -260,7 +262,9 @@ cdef class CallInput:
         cdef bytes message
         # One read can hold hundreds of messages that each grow a thousandfold.
         self.accounts.maybe_measure()
-        if self.accounts.for_request(stream.account) == REFUSE:
+        # The inflated message has no reservation, and may be added to the pool (`needs_pool`).
+        cdef Pool *pool = &self.accounts.pools.table[<int> REQUESTS]
+        if pool.used > pool.capacity or self.accounts.for_request(stream.account) == REFUSE:
             return self.streams.refuse_for_memory(stream)
         try:
             # One byte above the limit shows that the message is too large, so it stops there.

@@ -15,6 +15,7 @@ cdef enum:
 cdef cppclass QueuedCall:
     uint32_t id  # of its stream
     int64_t data_bytes  # the payload of its DATA frames
+    bint is_reset  # its client has given up
     vector[uint8_t] frames  # as they arrived, each with its header
 
 # The frame that is arriving.
@@ -38,6 +39,7 @@ cdef class CallQueue:
     cdef vector[uint8_t] starting  # its frames, until nghttp2 has them all
     cdef size_t starting_passed_bytes  # how much of `starting` nghttp2 has received
     cdef int64_t early_data_bytes  # the DATA that it sent while queued; 0 if it was not queued
+    cdef bint was_reset  # likewise, whether its client has reset it
     # The input.
     cdef ArrivingFrame frame
     cdef bint must_queue_next  # the next new call is queued even if a slot is free

@@ -186,6 +186,7 @@ cdef class CallQueue:
                 # their call may hold a slot until they arrive. So the queued calls need none.
                 self.slot_exempt_id = self.newest_id
             self.early_data_bytes = 0
+            self.was_reset = False
             self.frame.target = NULL
             must_wait = self.must_queue_next or not self.has_free_slot()
             # No header block may overtake a queued one, even if a slot is free (invariant 1).
@@ -199,6 +200,8 @@ cdef class CallQueue:
             if self.frame.target != NULL and kind == NGHTTP2_DATA:
                 self.frame.target.data_bytes += length
                 self.data_bytes += length
+            elif self.frame.target != NULL and kind == NGHTTP2_RST_STREAM:
+                self.frame.target.is_reset = True
         return 0
 
     cdef QueuedCall *add_call(self) except NULL:
@@ -209,6 +212,7 @@ cdef class CallQueue:
         self.calls.resize(self.calls.size() + 1)
         cdef QueuedCall *call = &self.calls.back()
         call.id = self.newest_id
+        call.is_reset = False
         return call
 
     cdef QueuedCall *find_call(self, uint32_t id) noexcept:
@@ -231,6 +235,7 @@ cdef class CallQueue:
         self.starting.swap(call.frames)
         self.starting_passed_bytes = 0
         self.early_data_bytes = call.data_bytes
+        self.was_reset = call.is_reset
         self.data_bytes -= call.data_bytes
         if self.frame.target == call:
             # The call's last frame is incomplete. Its rest goes directly to nghttp2.

@@ -1,9 +1,11 @@
+# distutils: language = c++
 """The interface between gRPC methods and the streams that carry their calls. See calls.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.shared.codes cimport Code
+from kvnode.server.gateway.memory.pools cimport Reservation
 
 cdef enum:
     PREFIX_BYTES = 5
@@ -28,6 +30,8 @@ cdef struct CallHandle:
 cdef struct SharedBytes:
     uint32_t refs
     uint32_t n
+    uint32_t sends  # the streams that have queued it; it is charged while there is one
+    uint8_t pool  # where it is charged
     uint8_t data[1]
 
 cdef SharedBytes *shared_new(size_t n) except NULL
@@ -43,7 +47,10 @@ cdef class CallTransport:
     cdef int report_message(self, CallHandle call, kv_slice body, Code code) except -1
     cdef void charge(self, CallHandle call, int64_t n) noexcept
     cdef int64_t request_space(self, CallHandle call) noexcept
-    cdef bint is_awaited(self, CallHandle call, int64_t n) noexcept
+    cdef int64_t request_chunk(self, CallHandle call, int64_t n, int64_t bytes_max) except -1
+    cdef bint request_shared(self, CallHandle call, int64_t n, bint is_queued) except -1
+    cdef void end_output(self, CallHandle call) noexcept
+    cdef void cover(self, CallHandle call, Reservation *reservation) noexcept
     cdef kv_buf *begin_message(self, CallHandle call) except NULL
     cdef int end_message(self, CallHandle call) except -1
     cdef int undo_message(self, CallHandle call) except -1

@@ -1,3 +1,4 @@
+# distutils: language = c++
 """The two abstract classes that connect gRPC streams with the code that serves them.
 
 A method, such as Watch, implements MethodHandler, whose callbacks report what its client does. It
@@ -31,6 +32,7 @@ cdef SharedBytes *shared_new(size_t n) except NULL:
     if shared == NULL:
         raise MemoryError
     shared.refs = 1
+    shared.sends = 0
     shared.n = <uint32_t> n
     return shared
 
@@ -85,15 +87,32 @@ cdef class CallTransport:
         pass
 
     cdef int64_t request_space(self, CallHandle call) noexcept:
-        """Returns the bytes that the stream accepts before it is full.
+        """Returns the bytes of small messages that the stream accepts before it is full.
 
         If that is 0 or less, on_space will follow.
         """
         return 0
 
-    cdef bint is_awaited(self, CallHandle call, int64_t n) noexcept:
-        """Whether the client seems to be reading this call, whose message lacks n more bytes."""
-        return True
+    cdef int64_t request_chunk(self, CallHandle call, int64_t n, int64_t bytes_max) except -1:
+        """Reserves memory for the next chunk of a large message, which lacks n bytes.
+
+        The chunk may take `bytes_max` bytes. Returns the size to aim for, and `end_output` must
+        then follow the chunk. After a result of 0, on_space will follow.
+        """
+        return max(self.request_space(call), 0)
+
+    cdef bint request_shared(self, CallHandle call, int64_t n, bint is_queued) except -1:
+        """The same for n bytes that `send_shared` will send. Returns whether it may.
+
+        is_queued: another stream has queued these bytes, so they take no more memory.
+        """
+        return self.request_space(call) > 0
+
+    cdef void end_output(self, CallHandle call) noexcept:
+        """Frees the part of the stream's reservation that its output has not used."""
+
+    cdef void cover(self, CallHandle call, Reservation *reservation) noexcept:
+        """Takes over the granted reservation for a unary response, which is queued next."""
 
     cdef kv_buf *begin_message(self, CallHandle call) except NULL:
         """Returns a buffer to append one message to. Then call end_message or undo_message."""

@@ -11,11 +11,12 @@ together get from one kind of job in a turn.
 Invariants:
   1. nghttp2 is never re-entered. Handler callbacks run inside it with `busy` set, which makes
      `flush` do nothing. The next flush writes their output.
-  2. A flush writes at most about WRITE_BYTES to a connection, and nothing while its transport is
+  2. A flush writes at most about 256 KiB to a connection, and nothing while its transport is
      paused. The data ahead of a small response is therefore bounded by that amount, the transport's
      limit and the kernel's (TCP_NOTSENT_LOWAT, set by the listener).
   3. All memory held for a connection is charged to its account. Reading stops while its transport
-     is paused and it uses half of its limit.
+     is paused and it uses half of its limit. Its cancellations are then not seen either, so its
+     writes count as unattended (`Account.is_caller_visible`).
   4. The transport of a misbehaving client is closed LINGER_US after its GOAWAY, so that it can read
      the reason.
   5. All input together gets QUEUE_WORK between two flushes. Connections with input left over wait
@@ -28,26 +29,22 @@ from libcpp.vector cimport vector
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_trim, kv_slice
 from kvnode._core.shared.work cimport QUEUE_WORK, work_done
 from kvnode.net.nghttp2 cimport NGHTTP2_NO_ERROR
-from kvnode.server.gateway.grpc.calls cimport CallHandle
 from kvnode.server.gateway.grpc.python_calls cimport InProcessStreams
 from kvnode.server.gateway.grpc.session cimport Http2Session, SessionOwner
 from kvnode.server.gateway.grpc.stream_state cimport CALL_RESET, CALL_UNUSED, NO_SLOT, Stream
-from kvnode.server.gateway.memory.accounts cimport GO, REFUSE, AccountHolder
+from kvnode.server.gateway.memory.accounts cimport AccountHolder
 
 from kvnode._core.shared import connection_errors
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
 
 cdef enum:
     READ_BYTES = 262144
-    SHORT_READ_BYTES = 16384  # for a connection that may have to pause
-    WRITE_BYTES = 262144
-    # For writes at the hard limit. An event exists once, but each transport keeps a copy of its
-    # last write. For 800 watchers that don't read, full writes would take 200 MiB.
-    SHORT_WRITE_BYTES = 16384
+    SHORT_READ_BYTES = 16384  # under memory pressure
     SCRATCH_KEEP = 1048576  # bytes; a larger write buffer is freed after the flush
     FLUSH_ROUNDS_MAX = 4
     READ_US = 2000  # a connection is read for this long, then the others
     LINGER_US = 1000000
+    BACKLOG_US = 2000000  # after a pause, the input that has piled up is read within this time
     SWEEP_US = 400000  # between two checks of each connection's timers
 
 
@@ -215,6 +212,8 @@ cdef class Http2(InProcessStreams):
         """Enforces deadlines, sends keep-alive pings, closes connections. Call it periodically."""
         cdef uint64_t now = self.now()
         self.expire(now)
+        if self.granted_watches:
+            self.expire_grants(now)
         self.unblock_starved(is_timer=True)  # streams that wait for memory which others hold
         if now - self.swept_us >= SWEEP_US:
             self.swept_us = now
@@ -232,10 +231,9 @@ cdef class Http2(InProcessStreams):
             (<Http2Session> stream.conn).queue.set_slot(stream, NO_SLOT)
         return 0
 
-    cdef bint is_awaited(self, CallHandle call, int64_t n) noexcept:
-        cdef Stream *stream = self.find(call)
-        if stream == NULL or stream.conn == NULL:
-            return stream == NULL or stream.queued == 0  # it has ended, or is within this process
+    cdef bint is_awaited(self, Stream *stream, int64_t n) noexcept:
+        if stream.conn == NULL:
+            return InProcessStreams.is_awaited(self, stream, n)
         return (<Http2Session> stream.conn).is_awaited(stream, n)
 
     # --- called by Connection ---------------------------------------------------------------------
@@ -301,6 +299,8 @@ cdef class Connection(SessionOwner):
     cdef uint64_t full_flush  # the last flush in which it wrote as much as it may
     cdef uint64_t read_us  # when input last arrived
     cdef uint64_t reading_us  # spent on its input since the last flush
+    cdef uint64_t unread_since_us  # since when it is not read because it doesn't read, or 0
+    cdef uint64_t backlog_ends_us  # until when its input has that pause's age, or 0
     cdef uint64_t ping_sent_us  # when our unanswered ping was sent, or 0
     cdef uint64_t close_us  # when lingering ends, or 0
 
@@ -320,6 +320,8 @@ cdef class Connection(SessionOwner):
         self.holder = AccountHolder(http2.accounts, transport.abort, cost, self.end_if_idle)
         self.holder.set_peer(peer, author)
         self.holder.count_as_client(peer, is_connection=True)
+        self.holder.watch_for_stalls(transport)
+        self.holder.account.is_caller_visible = True
         self.session = Http2Session(
             self,
             http2,
@@ -345,16 +347,18 @@ cdef class Connection(SessionOwner):
 
     def get_buffer(self, size_hint):
         # Under memory pressure, only a connection that may finish a large message reads much.
-        if self.http2.accounts.for_gateway() != GO and not self.holder.admitted:
+        if self.http2.accounts.has_pressure() and not self.session.windows.large.reserved:
             return self.http2.short_buffer
         return self.http2.buffer
 
     def buffer_updated(self, size_t n):
         assert n <= READ_BYTES
+        self.holder.traffic_bytes += n
         self.process_input(<const uint8_t *> <char *> self.http2.buffer, n, owner=None)
 
     def received(self, bytes data not None):
         """Processes bytes that were read before the protocol was known to be HTTP/2."""
+        self.holder.traffic_bytes += len(data)
         self.process_input(data, len(data), owner=data)
 
     def eof_received(self):
@@ -452,26 +456,35 @@ cdef class Connection(SessionOwner):
         # each would wait for the other. So a burst is read as long as there is room in `queue`,
         # where new calls wait unparsed while the connection has too many open ones (call_queue).
         cdef bint in_burst = not (self.session.queue.calls.empty() or self.session.queue.is_full())
+        cdef bint is_not_reading = (
+            self.write_paused and self.session.must_slow_down() and not in_burst
+        )
+        if is_not_reading != (self.unread_since_us != 0):
+            self.set_not_reading(is_not_reading)
         cdef bint pause = (
             self.http2.accounts.overloaded
             or self.reading_us > READ_US
             or self.unread is not None
-            or (self.write_paused and self.session.must_slow_down() and not in_burst)
+            or is_not_reading
         )
-        # `reserved` is the size of the large requests that are arriving. Under memory pressure,
-        # such connections take turns, or half-received requests could fill the memory and none
-        # would finish.
-        cdef int64_t reserved = self.session.windows.reserved
-        if reserved > SHORT_READ_BYTES:
-            pause = pause or self.holder.wait_if_congested((<object> self).throttle, reserved)
-        elif self.session.windows.waiting.empty():
-            self.holder.message_done()  # the next connection gets its turn
         if pause and not self.read_paused:
             self.transport.pause_reading()
         elif self.read_paused and not pause:
             self.transport.resume_reading()
         self.read_paused = pause
         return 0
+
+    cdef void set_not_reading(self, bint is_not_reading) noexcept:
+        """Times the pause of invariant 3. The writes in the socket have waited as long."""
+        cdef uint64_t now = self.http2.now()
+        self.holder.account.is_caller_visible = False
+        if is_not_reading:
+            self.unread_since_us = now
+            self.backlog_ends_us = 0
+        else:
+            self.holder.account.input_delay += (now - self.unread_since_us) * 1e-6
+            self.unread_since_us = 0
+            self.backlog_ends_us = now + BACKLOG_US
 
     # --- output -----------------------------------------------------------------------------------
 
@@ -510,10 +523,10 @@ cdef class Connection(SessionOwner):
         if self.full_flush == self.http2.flushes:
             # An earlier round of this flush has written all that it may, so the rest waits.
             return self.mark_dirty()
-        cdef bint is_short = self.http2.accounts.for_gateway() == REFUSE
-        cdef size_t bytes_max = SHORT_WRITE_BYTES if is_short else WRITE_BYTES
+        cdef size_t bytes_max = self.http2.accounts.write_room()
         cdef bint failed = not self.session.take_frames(out, bytes_max)
         if out.n:
+            self.holder.traffic_bytes += out.n
             self.transport.write(out.p[:out.n])
         if failed:
             return self.close()
@@ -577,6 +590,10 @@ cdef class Connection(SessionOwner):
         if self.session.tick(now):
             self.mark_dirty()
         self.maybe_start_queued()
+        if 0 < self.backlog_ends_us <= now:
+            self.backlog_ends_us = 0
+            self.holder.account.input_delay = 0
+            self.holder.account.is_caller_visible = True
         if self.close_us and now >= self.close_us:
             # LINGER_US have passed since a disconnect (invariant 4), or since a shutdown began.
             self.close_us = 0

@@ -39,8 +39,8 @@ from kvnode.base.connections.authors import NO_CLIENT
 
 cdef enum:
     HANDLER_BYTES = 4096  # the Python objects of one call
-    FIRST_BYTES = 4096  # of a response; a large one may have to wait before the rest is taken
-    PYTHON_COPIES = 3  # of a response: its chunks, the joined message, and the decoded one
+    FIRST_BYTES = 4096  # of a response; one that is too large is refused before the rest is taken
+    PYTHON_COPIES = 2  # of a response: its chunks and the joined message, or that and its JSON
 
 
 cdef dict decode_metadata(list pairs):
@@ -277,6 +277,8 @@ cdef class LocalCall(LocalClient):
         self.chunks = []
         self.peer = peer
         self.holder = AccountHolder(accounts, self.evict)
+        self.holder.account.copies = PYTHON_COPIES
+        self.holder.account.is_caller_visible = True
 
     @property
     def is_finished(self) -> bool:
@@ -301,6 +303,15 @@ cdef class LocalCall(LocalClient):
         if stream != NULL:
             self.streams.set_timeout(stream, <uint64_t> (seconds * 1e6))
 
+    def describe_caller(self, *, bint is_visible, double delay_seconds) -> None:
+        """Says whether its caller is known to wait, and for how long the request has waited.
+
+        A write can wait for long only while that caller is visible (context/deadlines).
+        """
+        if self.holder.account != NULL:
+            self.holder.account.is_caller_visible = is_visible
+            self.holder.account.input_delay = delay_seconds
+
     def cancel(self) -> None:
         """Cancels the call. Neither on_message nor on_end is called again."""
         if not self.done:
@@ -316,13 +327,20 @@ cdef class LocalCall(LocalClient):
 
     def pause(self) -> None:
         """Stops delivering messages. They queue up in the stream until it is full."""
-        self.paused = True
+        self.set_paused(True)
 
     def resume(self) -> None:
         """Resumes delivery with the next flush."""
         if self.paused:
-            self.paused = False
+            self.set_paused(False)
             self.wake()
+
+    cdef void set_paused(self, bint is_paused) noexcept:
+        cdef Stream *stream = self.streams.find(self.call)
+        self.paused = is_paused
+        if stream != NULL:
+            stream.is_paused = is_paused
+            self.streams.unblock(stream)
 
     cdef int release(self) except -1:
         self.holder.close()
@@ -331,15 +349,14 @@ cdef class LocalCall(LocalClient):
 
     cdef int drain(self, Stream *stream) except -1:
         cdef bytes chunk
-        cdef size_t small_bytes = self.streams.accounts.limits.small
         self.draining = True
         while stream.queued and not self.done and not self.paused:
             # A long message arrives over several flushes. Its chunks are charged until it is whole.
             size = self.next_chunk(stream, stream.queued if self.left else <size_t> FIRST_BYTES)
             chunk = PyBytes_FromStringAndSize(NULL, size)
+            stream.collected_bytes += size
             self.streams.take_output(stream, chunk, len(chunk))
             self.chunks.append(chunk)
-            self.holder.add(len(chunk))
             too_large = self.left > <size_t> self.streams.accounts.limits.client + stream.queued
             if too_large and not stream.route.server_streams:
                 # Python would decode it in one turn, into several times its size.
@@ -354,13 +371,8 @@ cdef class LocalCall(LocalClient):
             elif self.left == 0:
                 message = b"".join(self.chunks)
                 self.chunks = []
-                self.holder.message_done()  # before the refund, because Python keeps the message
-                self.holder.add(-len(message))
+                self.streams.on_collected(stream)
                 self.run(self.on_message, message)
-            elif self.left > small_bytes and not has_finished(stream):
-                # Half-collected responses could fill the memory, so they take turns like requests.
-                # That of a finished call is in memory already.
-                self.paused = self.holder.wait_if_congested(self.resume, PYTHON_COPIES * self.left)
         # Unless the call is done or paused, the loop has taken all output, so on_end comes last.
         if has_finished(stream) and not self.done and not self.paused:
             self.done = True

@@ -229,8 +229,6 @@ cdef class RequestHeaders:
             length = int(bytes_of(value))
             stream.has_content_length = True
             stream.content_left = length
-            # Flow control reserves memory up to `body_end`, so the declared length is capped.
-            stream.body_end = min(length, 2 * self.streams.max_message_bytes)
         if equals(name, b"content-type"):
             self.is_grpc = is_grpc_type(value)
             if not self.is_grpc:

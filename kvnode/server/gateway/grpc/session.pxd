@@ -12,7 +12,7 @@ from kvnode.server.gateway.grpc.python_calls cimport InProcessStreams
 from kvnode.server.gateway.grpc.request_headers cimport RequestHeaders
 from kvnode.server.gateway.grpc.request_windows cimport RequestWindows
 from kvnode.server.gateway.grpc.stream_state cimport Stream
-from kvnode.server.gateway.memory.accounts cimport Account
+from kvnode.server.gateway.memory.accounts cimport Account, AccountHolder
 
 
 cdef class SessionOwner:
@@ -27,6 +27,7 @@ cdef class Http2Session:
     cdef SessionOwner owner  # None after `close`
     cdef nghttp2_session *handle  # NULL after `close`
     cdef InProcessStreams streams
+    cdef readonly AccountHolder holder
     cdef Account *account
     cdef bytes name  # the user that the client's certificate names
     cdef readonly object peer

@@ -28,7 +28,6 @@ from kvnode.net.nghttp2 cimport *
 from kvnode.server.gateway.grpc.allocator cimport sparing_allocator
 from kvnode.server.gateway.grpc.call_queue cimport FRAME_HEADER_BYTES
 from kvnode.server.gateway.grpc.ping_acks cimport ack_ping, is_ack_due, send_delayed_ack
-from kvnode.server.gateway.grpc.request_windows cimport STREAM_WINDOW
 from kvnode.server.gateway.grpc.response_frames cimport (
     cb_sent,
     ends_stream,
@@ -45,7 +44,8 @@ from kvnode.server.gateway.grpc.stream_state cimport (
     Route,
     is_open,
 )
-from kvnode.server.gateway.memory.accounts cimport GO, LARGE_READ, REFUSE, AccountHolder
+from kvnode.server.gateway.memory.accounts cimport GO, REFUSE, AccountHolder, MemoryAccounts
+from kvnode.server.gateway.memory.pools cimport CHUNKS
 
 from kvnode._core.shared import refusals
 from kvnode.base.connections.source_address import address_of
@@ -66,6 +66,7 @@ cdef extern from *:
 cdef enum:
     UNSENT_FRAME_BYTES = 256  # the cost of a frame in nghttp2's queue
     SETTING_BYTES = 6
+    READING_WINDOW = 1048576  # the most that gRPC for C opens at once for a message that it reads
     WORK_HEADER = 2  # besides its bytes
     WORK_RESET = 64  # of a call that has no response yet
 
@@ -240,25 +241,31 @@ cdef class Http2Session:
         uint32_t header_bytes_max,
         uint64_t ping_min_us,
     ):
+        cdef uint32_t stream_window = streams.accounts.limits.stream_window
         cdef nghttp2_settings_entry[3] settings = [
-            nghttp2_settings_entry(NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, STREAM_WINDOW),
+            nghttp2_settings_entry(NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, stream_window),
             nghttp2_settings_entry(NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, header_bytes_max),
             nghttp2_settings_entry(NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, max_streams),
         ]
         self.owner = owner
         self.streams = streams
+        self.holder = holder
         self.account = holder.account
         self.name = name
         self.peer = peer
         self.web = web and streams.routes.web != NULL
         self.headers = RequestHeaders(streams.call_input, header_bytes_max)
         self.flood_detector = FloodDetector(ping_min_us)
-        self.windows = RequestWindows(holder)
+        self.windows = RequestWindows(holder, self.request_write)
         self.queue = CallQueue(streams.accounts, evict)
         if nghttp2_session_server_new3(&self.handle, callbacks, <void *> self, option, &allocator):
             raise MemoryError
         nghttp2_submit_settings(self.handle, NGHTTP2_FLAG_NONE, settings, 3)
-        self.windows.resize(self.handle, self.first, self.queue)
+        self.windows.attach(self.handle)
+        self.windows.resize(self.first, self.queue)
+
+    def request_write(self) -> None:
+        self.owner.request_write()
 
     def __dealloc__(self):
         nghttp2_session_del(self.handle)
@@ -270,6 +277,7 @@ cdef class Http2Session:
         nghttp2_session_del(self.handle)
         self.handle = NULL
         self.owner = None  # the cycle would need garbage collection
+        self.windows.close()
         return self.queue.close()
 
     cdef int check(self) except -1:
@@ -284,7 +292,7 @@ cdef class Http2Session:
         self.free_lasting_slots()
         # Streams start with a smaller window while large requests wait for memory
         # (request_windows). There may be room for one by now, and its window update is output.
-        return has_ack or self.windows.initial < STREAM_WINDOW
+        return has_ack or self.windows.initial < self.streams.accounts.limits.stream_window
 
     cdef int defer_error(self, error) noexcept:
         """Saves a callback's exception until nghttp2 has returned."""
@@ -317,7 +325,7 @@ cdef class Http2Session:
 
     cdef bint has_work_for_calls(self) noexcept:
         """Whether the latest input may have affected a call, or calls or responses are waiting."""
-        return self.calls_changed or not self.queue.calls.empty() or self.account.out_bytes > 0
+        return self.calls_changed or not self.queue.calls.empty() or self.account.queued_bytes > 0
 
     cdef int on_headers_begin(self, const nghttp2_frame *frame) except -1:
         # Without a stream, a header block is validated and then ignored. That applies to trailers,
@@ -365,8 +373,9 @@ cdef class Http2Session:
         cdef RequestHeaders headers = self.headers
         headers.end()
         # The stream's window must cover the DATA that the client sent while the call was queued.
-        self.windows.begin(self.handle, stream, self.queue.early_data_bytes)
-        if stream.phase == CALL_RESET or self.closing:
+        self.windows.begin(stream, self.queue.early_data_bytes)
+        # The reset of a queued call follows its message, which must not run before that.
+        if stream.phase == CALL_RESET or self.closing or self.queue.was_reset:
             stream.phase = CALL_RESET  # the rest of the request must be ignored too
             return 0
         self.streams.charge(stream.call, headers.size)
@@ -440,7 +449,7 @@ cdef class Http2Session:
             return self.streams.call_input.half_close(stream)
         stream.received += frame.hd.length
         if is_open(stream) and not self.closing:
-            self.windows.extend(self.handle, stream)
+            self.windows.extend(stream)
         return 0
 
     # --- limits -----------------------------------------------------------------------------------
@@ -460,7 +469,10 @@ cdef class Http2Session:
         if self.streams.accounts.for_request(self.account) != REFUSE:
             return False
         # If no further large response would fit, the client has left many unread.
-        cdef bint is_behind = self.streams.accounts.for_output(self.account, LARGE_READ) != GO
+        cdef MemoryAccounts accounts = self.streams.accounts
+        cdef bint is_behind = self.account.queued_bytes >= min(
+            accounts.share_of(CHUNKS), accounts.limits.unread // 2
+        )
         cdef bint is_not_reading = self.owner.write_paused or is_behind
         if is_not_reading and self.flood_detector.count_refusal() and not self.closing:
             refusals.report_ended_client(refusals.NO_MEMORY, address_of(self.peer))
@@ -492,9 +504,9 @@ cdef class Http2Session:
         """
         cdef const uint8_t *p
         cdef ssize_t n = 0
-        self.windows.reserve(self.handle)
-        self.windows.resize(self.handle, self.first, self.queue)
-        if is_ack_due(&self.ping_acks, self.account.out_bytes):
+        self.windows.reserve()
+        self.windows.resize(self.first, self.queue)
+        if is_ack_due(&self.ping_acks, self.account.queued_bytes):
             send_delayed_ack(&self.ping_acks, self.handle, self.streams.now())
         kv_buf_clear(out)
         self.out = out
@@ -516,7 +528,7 @@ cdef class Http2Session:
     cdef bint is_awaited(self, Stream *stream, int64_t n) noexcept:
         """Guesses whether the client is reading this call now, whose message lacks n bytes.
 
-        Such a RangeStream may go on although the client's unread ones have used up its memory.
+        Such a stream may go on although the client's unread ones have used up its share.
         When it reads, gRPC for Go and C opens the stream's window for the message, or for 1 MiB.
         Other libraries give no sign. So a method's oldest call always counts as awaited.
         """
@@ -524,11 +536,16 @@ cdef class Http2Session:
         while older != NULL and older.route != stream.route:
             older = older.next
         cdef int64_t window = nghttp2_session_get_stream_remote_window_size(self.handle, stream.id)
-        return older == NULL or window - <int64_t> stream.queued >= min(n, <int64_t> STREAM_WINDOW)
+        return older == NULL or window - <int64_t> stream.queued >= min(n, <int64_t> READING_WINDOW)
 
     def send_headers(self, int32_t stream_id, list headers not None) -> None:
         """Starts the response to a web request with these (name, value) pairs."""
         submit_web_headers(self.handle, stream_of(self.handle, stream_id), headers)
+        self.owner.request_write()
+
+    def widen(self, int32_t stream_id, int64_t n) -> None:
+        """Lets the client of a web request send n more bytes of its body."""
+        self.windows.widen(stream_of(self.handle, stream_id), n)
         self.owner.request_write()
 
     cpdef int reset_stream(self, int32_t stream_id, uint32_t code=NGHTTP2_INTERNAL_ERROR) except -1:

@@ -22,6 +22,7 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.bytes.slices cimport bytes_of
 from kvnode.server.gateway.grpc.calls cimport PREFIX_BYTES, CallHandle, SharedBytes
 from kvnode.server.gateway.memory.accounts cimport Account
+from kvnode.server.gateway.memory.pools cimport Reservation
 
 # The life cycle of a call. A call can end while it is NEW, and then its method never hears of it.
 #
@@ -50,6 +51,12 @@ cdef enum Slot:
     BRIEF = 1  # it will end soon
     LASTING = 2  # it may never end, so it keeps its slot only for a moment
     SLOTS = 3
+
+# What a stream's reservation for output is for.
+cdef enum OutputPhase:
+    COVERING = 0  # output that is queued already, if any
+    ASKED = 1  # the next large output; it may not be granted yet
+    WRITING = 2  # the output that its method is adding now
 
 # A run of a stream's output.
 cdef struct Segment:
@@ -98,6 +105,13 @@ cdef cppclass CallState:
     const char *http_status
     int status  # the gRPC status, once it is finished
     size_t queued  # unsent bytes in all segments
+    int64_t own_bytes  # the part of those that is in `out`
+    int64_t collected_bytes  # of the message that a LocalCall is collecting
+    int64_t output_charged  # the part of those two that `output` doesn't cover
+    Reservation output
+    OutputPhase output_phase
+    bint wants_chunk  # it is `blocked` by the memory for large output
+    bint is_paused  # its LocalCall takes no messages
     size_t segments_at  # the first unsent segment
     size_t out_at  # the first unsent byte in `out`
     size_t message_at  # where begin_message started in `out`
@@ -108,10 +122,11 @@ cdef cppclass CallState:
     # Flow control (request_windows). Positions count the bytes of the request's DATA frames.
     int64_t received
     int64_t granted  # the sum of the window updates
-    int64_t body_end  # a web request's Content-Length
-    int64_t reserved  # the size of the large message that it may complete, or 0
+    int64_t reserved  # the size of the message that it may complete, or has asked a pool for
+    Reservation upload  # for a large message
+    bint is_input_covered  # by `upload`, so the account is not charged for it
     bint has_own_window  # it was given a reduced window besides `granted`
-    bint wants_window  # in RequestWindows.waiting
+    bint wants_window  # it is in one of the queues of RequestWindows
 
 cdef cppclass Stream(CallState):
     CallHandle call
@@ -154,9 +169,7 @@ cdef inline uint64_t framed_size(const uint8_t *p, size_t n) noexcept:
 
 
 cdef inline int64_t missing_input(const Stream *stream) noexcept:
-    """Returns the bytes that the current message or body still lacks, or 0 if that is unknown."""
-    if stream.route.raw:
-        return max(stream.body_end - stream.received, 0)
+    """Returns the bytes that the current message still lacks, or 0 if that is unknown."""
     if stream.input.n < PREFIX_BYTES:
         return 0
     return framed_size(stream.input.p, stream.input.n) - stream.input.n

@@ -10,8 +10,9 @@ from kvnode.server.gateway.admission.admission cimport Admission
 from kvnode.server.gateway.admission.request_reports cimport RequestReports
 from kvnode.server.gateway.grpc.calls cimport CallHandle, CallTransport, MethodHandler, SharedBytes
 from kvnode.server.gateway.grpc.routes cimport RouteTable
-from kvnode.server.gateway.grpc.stream_state cimport CallPhase, Route, Stream, is_open
+from kvnode.server.gateway.grpc.stream_state cimport CallPhase, Route, Segment, Stream, is_open
 from kvnode.server.gateway.memory.accounts cimport Account, MemoryAccounts
+from kvnode.server.gateway.memory.pools cimport Pools
 
 
 cdef class Streams(CallTransport):
@@ -23,6 +24,8 @@ cdef class Streams(CallTransport):
     cdef vector[Stream *] unblocked  # streams that are due an on_space
     cdef readonly RouteTable routes
     cdef readonly MemoryAccounts accounts
+    cdef Pools pools
+    cdef dict granted_watches  # when each was granted a reservation, by stream number
     cdef readonly Admission admission
     cdef readonly uint64_t max_message_bytes
     cdef readonly bint has_leader
@@ -61,13 +64,25 @@ cdef class Streams(CallTransport):
     # --- output ---------------------------------------------------------------------------------
 
     cdef int frame_response(self, Stream *stream, uint8_t *dst, uint64_t n) except -1
-    cdef void count_queued(self, Stream *stream, int64_t n) noexcept
+    cdef void charge_output(self, Stream *stream) noexcept
+    cdef void count_shared(self, Stream *stream, SharedBytes *shared, int64_t n) noexcept
+    cdef void drop_shared(self, SharedBytes *shared) noexcept
     cdef int64_t room_of(self, Stream *stream) noexcept
     cdef int queue_own(self, Stream *stream, size_t n) except -1
     cdef void take_output(self, Stream *stream, uint8_t *to, size_t n) noexcept
     cdef void unblock(self, Stream *stream) noexcept
     cdef int unblock_starved(self, bint is_timer) except -1
     cdef bint notify_space(self) except -1
+
+    # --- large output ---------------------------------------------------------------------------
+
+    cdef bint is_awaited(self, Stream *stream, int64_t n) noexcept
+    cdef bint may_claim(self, Stream *stream, int pool, int64_t awaited_bytes) noexcept
+    cdef bint reserve_memory(self, Stream *stream, int64_t size, int64_t awaited_bytes) except -1
+    cdef void shrink_output(self, Stream *stream, int64_t size) noexcept
+    cdef void withdraw(self, Stream *stream) noexcept
+    cdef void on_collected(self, Stream *stream) noexcept
+    cdef int expire_grants(self, uint64_t now_us) except -1
 
     # --- the end of a call ----------------------------------------------------------------------
 

@@ -14,11 +14,14 @@ Invariants:
      shared bytes are referenced. `queued` is their total.
   2. A stream is full when it has queued as much as the accounts allow it. on_space follows once
      three quarters of that capacity are free.
-  3. Everything that a stream holds is charged to its client's account until it is released.
+  3. Everything that a stream holds is covered by its reservations, or charged to its client's
+     account, until it is released. Shared bytes count once for the gateway, and for each client.
   4. on_gone follows on_open exactly once, unless the method calls `finish` first.
+  5. A stream waits for a pool only once its earlier reservation there has been freed.
 """
 
 from collections import defaultdict
+from functools import partial
 
 from libc.stdint cimport UINT64_MAX
 from libc.stdlib cimport malloc
@@ -41,12 +44,15 @@ from kvnode.server.gateway.grpc.calls cimport (
     status_of,
 )
 from kvnode.server.gateway.grpc.stream_state cimport (
+    ASKED,
     CALL_FINISHED,
     CALL_NEW,
     CALL_RESET,
     CALL_RUNNING,
     CALL_TRUNCATED,
     CALL_UNUSED,
+    COVERING,
+    WRITING,
     CallState,
     Segment,
     is_unary,
@@ -54,12 +60,20 @@ from kvnode.server.gateway.grpc.stream_state cimport (
     write_prefix,
 )
 from kvnode.server.gateway.memory.accounts cimport (
-    LARGE_READ,
     NODE_ACCOUNT,
-    REFUSE,
-    STREAM,
+    REDUCED_ROOM,
     STREAM_ROOM,
     client_of,
+    holdings_of,
+    with_copies,
+)
+from kvnode.server.gateway.memory.pools cimport (
+    CHUNKS,
+    OVERSIZED,
+    POOLS,
+    RESPONSES,
+    Holdings,
+    Reservation,
 )
 
 from kvnode._core.shared import metrics
@@ -73,6 +87,8 @@ cdef enum:
     KEEP_STREAMS = 2048  # at most this many unused streams keep their buffers
     STREAM_BYTES = 2048  # the fixed cost of a call here, in nghttp2 and in its method
     SLOW_MAX = 64
+    GRANT_US = 2000000  # a watch stream must use a reservation within this time
+    NO_POOL = POOLS  # for shared bytes in the general memory
     LATE_PART = 10  # a call that is abandoned in the last tenth of its timeout has timed out
     LATE_TIMEOUT_US_MIN = 950000  # 1 s, less the time that the client took to send the call
 
@@ -126,7 +142,7 @@ cdef int check_output(Stream *stream) except -1:
             shared += segment.n
     assert not stream.in_message, "a message was never ended"
     assert stream.queued == own + shared
-    assert stream.out.n - stream.out_at == own
+    assert stream.out.n - stream.out_at == own == <size_t> stream.own_bytes
     return 0
 
 
@@ -142,6 +158,8 @@ cdef class Streams(CallTransport):
         **_,
     ):
         self.accounts = accounts
+        self.pools = accounts.pools
+        self.granted_watches = {}
         self.admission = Admission() if admission is None else admission
         self.max_message_bytes = max_message_bytes
         self.has_leader = True
@@ -222,8 +240,9 @@ cdef class Streams(CallTransport):
             check_output(stream)
             if stream.phase != CALL_UNUSED:
                 number = stream.account.number
-                in_bytes[number] += stream.charged + stream.input.n
-                out_bytes[number] += stream.queued
+                in_bytes[number] += stream.charged + stream.input.n * (not stream.is_input_covered)
+                out_bytes[number] += stream.output_charged
+                assert stream.own_bytes <= stream.output_charged + stream.output.size
                 assert in_bytes[number] <= stream.account.in_bytes, "input is not charged"
                 assert out_bytes[number] <= stream.account.out_bytes, "output is not charged"
 
@@ -250,12 +269,18 @@ cdef class Streams(CallTransport):
         if stream.phase == CALL_UNUSED:
             return
         for segment in stream.segments:
-            if segment.shared != NULL:
-                self.accounts.count_shared(stream.account, -<int64_t> segment.n)
-            else:
-                self.accounts.count_out(stream.account, -<int64_t> segment.n)
-        self.count_queued(stream, -<int64_t> stream.queued)
-        self.accounts.count_in(stream.account, -stream.charged - <int64_t> stream.input.n)
+            if segment.shared != NULL and segment.n:
+                self.count_shared(stream, segment.shared, -<int64_t> segment.n)
+                self.drop_shared(segment.shared)
+        stream.segments.clear()
+        stream.account.queued_bytes -= stream.queued
+        self.accounts.count_out(stream.account, -stream.output_charged)
+        self.accounts.count_in(stream.account, -stream.charged)
+        if stream.input.n or stream.upload.owner != NULL:
+            self.drop_input(stream)
+        if stream.output.owner != NULL:
+            self.pools.release(&stream.output)
+            self.granted_watches.pop(stream.call.number, None)
         clear_buffers(stream, KEEP_BYTES if self.unused.size() < KEEP_STREAMS else 0)
         # This keeps the reuse count. It also keeps `touched` and `unblocked`, because the stream
         # may still be in those lists.
@@ -264,8 +289,11 @@ cdef class Streams(CallTransport):
         self.unused.push_back(stream)
 
     cdef void drop_input(self, Stream *stream) noexcept:
-        if stream.input.n:
+        if not stream.is_input_covered:
             self.accounts.count_in(stream.account, -<int64_t> stream.input.n)
+        if stream.upload.owner != NULL:
+            self.pools.release(&stream.upload)
+            stream.is_input_covered = False
         kv_buf_trim(&stream.input, KEEP_BYTES)
 
     cdef int touch(self, Stream *stream) except -1:
@@ -316,21 +344,40 @@ cdef class Streams(CallTransport):
         return self.find(call) != NULL
 
     cdef int64_t room_of(self, Stream *stream) noexcept:
-        output = LARGE_READ if is_unary(stream.route) else STREAM
-        return self.accounts.stream_room(stream.account, output)
+        """Returns the bytes of small messages that a stream may queue."""
+        cdef int64_t unread_max = self.accounts.limits.unread
+        if self.accounts.may_queue(
+            stream.account, unread_max if is_unary(stream.route) else unread_max // 2
+        ):
+            return self.accounts.stream_room(stream.account)
+        self.accounts.starve(stream.account)
+        return 0
 
-    cdef void count_queued(self, Stream *stream, int64_t n) noexcept:
-        """Adds n to `queued`, and tells the account how much of it is beyond one `unread_step`.
+    cdef void charge_output(self, Stream *stream) noexcept:
+        """Charges the account for the stream's own bytes, as far as no reservation covers them."""
+        cdef int64_t size = stream.own_bytes + stream.collected_bytes
+        if stream.output.owner != NULL and stream.output_phase != ASKED:
+            size = max(size - stream.output.size, 0)
+        self.accounts.count_out(stream.account, size - stream.output_charged)
+        stream.output_charged = size
 
-        The accounts leave that part out, so that one huge message can't stop small calls.
-        """
-        cdef int64_t beyond = <int64_t> stream.queued - self.accounts.limits.unread_step
-        cdef int64_t excess = max(beyond + n, 0) - max(beyond, 0)
-        stream.queued += n
-        if excess and is_unary(stream.route):
-            stream.account.unary_excess += excess
+    cdef void count_shared(self, Stream *stream, SharedBytes *shared, int64_t n) noexcept:
+        """Adds n of these bytes to what the stream's client holds."""
+        cdef Holdings *holdings = holdings_of(stream.account)
+        if shared.pool == NO_POOL:
+            stream.account.out_bytes += n
         else:
-            stream.account.stream_excess += excess
+            holdings.claimed[shared.pool] += n
+            holdings.awaited[shared.pool] += n
+
+    cdef void drop_shared(self, SharedBytes *shared) noexcept:
+        """Drops a stream's reference. The last stream refunds the bytes to the gateway."""
+        shared.sends -= 1
+        if shared.sends == 0 and shared.pool == NO_POOL:
+            self.accounts.shared_bytes -= shared.n
+        elif shared.sends == 0:
+            self.pools.add(shared.pool, -<int64_t> shared.n)
+        shared_drop(shared)
 
     cdef int64_t request_space(self, CallHandle call) noexcept:
         cdef Stream *stream = self.find(call)
@@ -436,12 +483,23 @@ cdef class Streams(CallTransport):
         self.frame_response(stream, dst, n + tail.n)
         memcpy(dst + PREFIX_BYTES, head, n)
         self.queue_own(stream, PREFIX_BYTES + n)
-        if tail.n:
-            stream.segments.push_back(Segment(tail, tail.n))
-            tail.refs += 1
-            self.count_queued(stream, tail.n)
-            self.accounts.count_shared(stream.account, tail.n)
-        return self.touch(stream)
+        if tail.n == 0:
+            return 0
+        if tail.sends == 0 and stream.output_phase == WRITING:
+            # The bytes may outlive this stream, so they take over their part of its reservation.
+            tail.pool = stream.output.pool
+            self.pools.add(tail.pool, tail.n)
+            self.pools.resize(&stream.output, max(stream.output.size - <int64_t> tail.n, 0))
+        elif tail.sends == 0:
+            tail.pool = NO_POOL
+            self.accounts.shared_bytes += tail.n
+        tail.refs += 1
+        tail.sends += 1
+        stream.segments.push_back(Segment(tail, tail.n))
+        stream.queued += tail.n
+        stream.account.queued_bytes += tail.n
+        self.count_shared(stream, tail, tail.n)
+        return 0
 
     cdef int begin_long(self, CallHandle call, uint64_t n) except -1:
         cdef Stream *stream = self.find(call)
@@ -466,33 +524,41 @@ cdef class Streams(CallTransport):
         if stream.segments.empty() or stream.segments.back().shared != NULL:
             stream.segments.push_back(Segment(shared=NULL, n=0))
         stream.segments[stream.segments.size() - 1].n += n
-        self.count_queued(stream, n)
-        self.accounts.count_out(stream.account, <int64_t> n)
+        stream.queued += n
+        stream.account.queued_bytes += n
+        stream.own_bytes += n
+        self.charge_output(stream)
+        self.accounts.use_turn_budget(stream.account, n)
         return self.touch(stream)
 
     cdef void take_output(self, Stream *stream, uint8_t *to, size_t n) noexcept:
         """Moves the first n queued bytes to `to`. At least that many must be queued."""
         cdef Segment *segment
         cdef size_t part
-        self.count_queued(stream, -<int64_t> n)
+        stream.queued -= n
+        stream.account.queued_bytes -= n
         while n:
             segment = &stream.segments[stream.segments_at]
             part = min(n, segment.n)
             if segment.shared != NULL:
                 # `segment.n` counts the unsent bytes, which are the last ones of the shared bytes.
                 memcpy(to, segment.shared.data + segment.shared.n - segment.n, part)
-                self.accounts.count_shared(stream.account, -<int64_t> part)
+                self.count_shared(stream, segment.shared, -<int64_t> part)
                 if part == segment.n:
-                    shared_drop(segment.shared)
+                    self.drop_shared(segment.shared)
             else:
                 memcpy(to, stream.out.p + stream.out_at, part)
                 stream.out_at += part
-                self.accounts.count_out(stream.account, -<int64_t> part)
+                stream.own_bytes -= part
             segment.n -= part
             if segment.n == 0:
                 stream.segments_at += 1
             to += part
             n -= part
+        # A whole response stays allocated until its end, and a LocalCall keeps what it takes.
+        if stream.output.pool % OVERSIZED == CHUNKS and not stream.account.copies:
+            self.shrink_output(stream, stream.own_bytes)
+        self.charge_output(stream)
         # Erasing moves the remaining segments, so it waits until most of them have been sent.
         if stream.segments_at > stream.segments.size() // 2:
             stream.segments.erase(
@@ -506,10 +572,14 @@ cdef class Streams(CallTransport):
 
     cdef void unblock(self, Stream *stream) noexcept:
         """Schedules on_space for a blocked stream, if it has drained (invariant 2)."""
-        if stream.blocked and not stream.unblocked:
-            if <int64_t> stream.queued < self.room_of(stream) // 4:
-                stream.unblocked = True
-                self.unblocked.push_back(stream)
+        if stream.unblocked or not stream.blocked:
+            return
+        cdef int64_t room = self.accounts.stream_room(stream.account)
+        if not stream.wants_chunk:
+            room = self.room_of(stream)
+        if <int64_t> stream.queued < room // 4:
+            stream.unblocked = True
+            self.unblocked.push_back(stream)
 
     cdef int unblock_starved(self, bint is_timer) except -1:
         """Unblocks the streams that have waited for the output of others to be read."""
@@ -526,9 +596,160 @@ cdef class Streams(CallTransport):
         for stream in due:
             stream.unblocked = False
             if is_open(stream) and stream.blocked:
-                stream.blocked = False
+                stream.blocked = stream.wants_chunk = False
                 (<MethodHandler> stream.route.methods).on_space(stream.call, stream.route.method)
         return not due.empty()
+
+    # --- large output ---------------------------------------------------------------------------
+
+    cdef int64_t request_chunk(self, CallHandle call, int64_t n, int64_t bytes_max) except -1:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
+            return 0
+        cdef int64_t room = self.accounts.stream_room(stream.account) - <int64_t> stream.queued
+        # A LocalCall collects each message. Half-collected ones could fill the pool, so it
+        # reserves the whole message before the first chunk.
+        cdef int64_t size = n if stream.account.copies else min(n, bytes_max)
+        if (room > 0 or stream.output_phase == ASKED) and self.reserve_memory(stream, size, n):
+            return max(room, <int64_t> REDUCED_ROOM)
+        stream.blocked = stream.wants_chunk = True
+        return 0
+
+    cdef bint request_shared(self, CallHandle call, int64_t n, bint is_queued) except -1:
+        if self.request_space(call) <= 0:
+            return False
+        if n <= self.accounts.limits.small:
+            return True
+        cdef Stream *stream = self.find(call)
+        cdef bint may_send
+        if is_queued and not stream.account.copies:
+            self.withdraw(stream)
+            may_send = self.may_claim(stream, CHUNKS, awaited_bytes=0)
+        else:
+            may_send = self.reserve_memory(stream, n, awaited_bytes=0)
+        stream.blocked |= not may_send
+        return may_send
+
+    cdef bint is_awaited(self, Stream *stream, int64_t n) noexcept:
+        """Whether the client seems to be reading this call, whose message lacks n more bytes."""
+        return stream.queued == 0
+
+    cdef bint may_claim(self, Stream *stream, int pool, int64_t awaited_bytes) noexcept:
+        """Whether the client's share of a pool allows more output. If not, on_space follows."""
+        cdef Account *account = stream.account
+        if self.accounts.may_claim(account, pool):
+            return True
+        # A program may open 100 RangeStreams and read them one by one. The 99 unread ones use up
+        # its share, and would take whatever becomes free. So the awaited one gets a second share.
+        cdef bint has_share = holdings_of(account).claimed[pool] < 2 * self.accounts.share_of(pool)
+        if has_share and not account.copies and self.is_awaited(stream, awaited_bytes):
+            return True
+        self.accounts.starve(account)
+        return False
+
+    cdef bint reserve_memory(self, Stream *stream, int64_t size, int64_t awaited_bytes) except -1:
+        """Returns whether the stream has the memory for `size` more bytes of large output."""
+        cdef Account *account = stream.account
+        cdef Reservation *output = &stream.output
+        cdef int pool = RESPONSES if account.copies and is_unary(stream.route) else CHUNKS
+        if stream.output_phase == WRITING:
+            return True
+        size = with_copies(account, size)
+        if stream.output_phase == ASKED and self.pools.is_granted(output) and output.size < size:
+            self.withdraw(stream)  # a watch has read more events than when it asked
+        if stream.output_phase == COVERING:
+            if stream.is_paused or not self.may_claim(stream, pool, awaited_bytes):
+                return False
+            if output.owner != NULL:
+                # It may add to its queued chunks if that needs no wait (invariant 5).
+                is_same_pool = output.pool == self.pools.pool_for(pool, size) == CHUNKS
+                if account.copies or not (is_same_pool and self.pools.has_spare(pool, size)):
+                    return False
+                self.pools.resize(output, output.size + size)
+            elif self.pools.has_spare(self.pools.pool_for(pool, size), size):
+                self.pools.reserve(output, holdings_of(account), pool, size)
+            else:
+                resume = partial(self.on_granted, stream.call)
+                self.pools.reserve(output, holdings_of(account), pool, size, resume)
+                stream.output_phase = ASKED
+        if not self.pools.is_granted(output):
+            return False
+        stream.output_phase = WRITING
+        self.pools.set_awaited(output, True)
+        return True
+
+    def on_granted(self, CallHandle call) -> None:
+        """Lets a stream go on that has waited for a pool."""
+        cdef Stream *stream = self.streams[call.number]
+        if not is_open(stream):
+            self.withdraw(stream)
+            return
+        if stream.route.client_streams:
+            self.granted_watches[call.number] = self.now()
+        stream.blocked = True
+        if not stream.unblocked:
+            stream.unblocked = True
+            self.unblocked.push_back(stream)
+        self.request_flush()
+
+    cdef int expire_grants(self, uint64_t now_us) except -1:
+        """Frees the reservations that were granted for a watch which has since been canceled."""
+        cdef Stream *stream
+        for number, granted_us in list(self.granted_watches.items()):
+            if now_us >= granted_us + GRANT_US:
+                del self.granted_watches[number]
+                stream = self.streams[number]
+                if self.pools.is_granted(&stream.output):
+                    self.withdraw(stream)
+        return 0
+
+    cdef void withdraw(self, Stream *stream) noexcept:
+        """Gives up the reservation for output that has not been written, if there is one."""
+        if stream.output_phase == ASKED:
+            stream.output_phase = COVERING
+            self.pools.release(&stream.output)
+
+    cdef void end_output(self, CallHandle call) noexcept:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL or stream.output_phase != WRITING:
+            return
+        if stream.account.copies and stream.long_left:
+            return  # the reservation is for the whole message
+        stream.output_phase = COVERING
+        if stream.account.copies:
+            size = with_copies(stream.account, stream.queued + stream.collected_bytes)
+            self.shrink_output(stream, size)
+        elif stream.own_bytes == 0 or stream.segments.back().shared != NULL:
+            self.shrink_output(stream, 0)
+        else:
+            # A stored value can exceed today's limit on requests, and so the reservation.
+            self.pools.resize(&stream.output, stream.own_bytes)
+        self.charge_output(stream)
+
+    cdef void cover(self, CallHandle call, Reservation *reservation) noexcept:
+        cdef Stream *stream = self.find(call)
+        if stream != NULL and reservation.owner != NULL:
+            self.pools.set_awaited(reservation, True)
+            stream.output = reservation[0]
+            memset(reservation, 0, sizeof(Reservation))
+
+    cdef void shrink_output(self, Stream *stream, int64_t size) noexcept:
+        """Reduces the reservation for queued output to `size` bytes, if it has more."""
+        if stream.output_phase != COVERING:
+            return
+        if size <= 0:
+            self.pools.release(&stream.output)
+        elif size < stream.output.size:
+            self.pools.resize(&stream.output, size)
+
+    cdef void on_collected(self, Stream *stream) noexcept:
+        """Refunds the message that a LocalCall passes on. Its receiver charges it again."""
+        cdef int64_t size = stream.output.size - with_copies(stream.account, stream.collected_bytes)
+        stream.collected_bytes = 0
+        if stream.output.owner != NULL:
+            self.shrink_output(stream, size if stream.queued else 0)
+            self.unblock(stream)
+        self.charge_output(stream)
 
     # --- the end of a call ----------------------------------------------------------------------
 
@@ -586,7 +807,7 @@ cdef class Streams(CallTransport):
 
     cdef int refuse_for_memory(self, Stream *stream) except -1:
         count_work(WORK_PYTHON)
-        is_full = self.accounts.for_gateway() == REFUSE
+        is_full = self.accounts.exhausted or self.accounts.is_crowded()
         flag = "--max-all-clients-bytes" if is_full else "--max-client-bytes"
         report_refused_call("its client has no memory left: raise " + flag)
         return self.refuse(stream, GRPC_RESOURCE_EXHAUSTED, b"etcdserver: too many requests")
@@ -601,6 +822,7 @@ cdef class Streams(CallTransport):
         cdef bint was_running = stream.phase == CALL_RUNNING
         stream.phase = phase
         stream.status = status
+        self.withdraw(stream)
         if status != GRPC_OK:
             self.accounts.load.count_error(&stream.account.client, stream.user)
         # gRPC percent-encodes the status text. A local call has no connection, and gets it as it

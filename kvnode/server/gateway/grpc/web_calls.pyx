@@ -6,12 +6,12 @@ control and memory limits with gRPC calls. http/http2 passes them to the applica
 
 Invariants:
   1. The unread part of a request body stays in the stream and is charged to the client, like an
-     incomplete message.
+     incomplete message. Only `take` lets the client send more.
   2. A response body is sent like a long message of unknown length. An aborted response resets the
      stream, so no client mistakes it for a complete one.
 """
 
-from libc.stdint cimport UINT64_MAX, uint8_t
+from libc.stdint cimport UINT64_MAX, int64_t, uint8_t
 
 from kvnode.server.gateway.grpc.calls cimport GRPC_OK, CallHandle, MethodHandler
 from kvnode.server.gateway.grpc.stream_state cimport CALL_RESET, Stream, metadata_of
@@ -35,6 +35,7 @@ cdef class WebCall:
     cdef readonly bytes target  # path and query
     cdef readonly bytes name  # the user that the client's certificate names
     cdef readonly object peer  # the client's address
+    cdef readonly object connection  # the AccountHolder of its connection
     cdef readonly bytes author  # of its writes (base/connections/authors)
     cdef readonly list headers  # [(name, value)], without pseudo-headers
     cdef readonly bint whole  # the whole body has arrived
@@ -50,6 +51,7 @@ cdef class WebCall:
         self.target = dict(fields).get(b":path", b"")
         self.name = <bytes> stream.name
         self.peer = (<object> stream.conn).peer
+        self.connection = (<object> stream.conn).holder
         self.author = author_of_account(stream.account)
         self.headers = [(name, value) for name, value in fields if not name.startswith(b":")]
         return 0
@@ -63,13 +65,18 @@ cdef class WebCall:
             self.on_change()
         return 0
 
-    def take(self) -> bytes:
-        """Returns the part of the body that has arrived since the last call."""
+    def take(self, int64_t ahead_bytes=0) -> bytes:
+        """Returns the part of the body that has arrived since the last call.
+
+        The client may then send `ahead_bytes` more, besides the stream's window.
+        """
         cdef Stream *stream = self.http2.find(self.call)
         if stream == NULL:
             return b""
         data = stream.input.p[:stream.input.n]
         self.http2.drop_input(stream)
+        if not self.whole and stream.received + ahead_bytes > stream.granted:
+            (<object> stream.conn).widen(stream.id, ahead_bytes)
         return data
 
     def start(self, int status, list headers not None) -> None:

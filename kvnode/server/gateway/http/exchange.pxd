@@ -17,6 +17,10 @@ cdef class Exchange:
     cdef public Request request
     cdef public object holder, response
     cdef public bint is_body_taken, awaits_continue, is_half_closed, is_gone
+    cdef public double delay_seconds
+    cdef public Py_ssize_t reserved_bytes
+    cdef public object body_memory
+    cdef list _responses
     cdef object _added_headers, _steps, _reader
     cdef Py_ssize_t _charged_bytes
     cdef Py_ssize_t _unsent_bytes
@@ -30,7 +34,10 @@ cdef class Exchange:
     cpdef end(self)
     cpdef respond(self, HttpResponse response)
     cpdef charge(self, Py_ssize_t size)
-    cpdef charge_response(self, Py_ssize_t size)
+    cpdef charge_response(self, Py_ssize_t size, bint is_stream)
+    cpdef refund_response(self, Py_ssize_t size)
+    cpdef bint is_caller_visible(self)
+    cpdef end_body(self)
     cpdef run(self, app)
     cpdef on_input(self)
     cdef _resume(self)

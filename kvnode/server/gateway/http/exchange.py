@@ -8,7 +8,7 @@ timeouts would cost more than all the rest of a small request.
 Invariants:
   1. The generator is closed as soon as the client is gone, which runs its `finally` blocks.
   2. An exception in it ends only this exchange.
-  3. What it has passed to `charge` is refunded when it ends.
+  3. What it has charged or reserved is refunded when it ends.
 """
 
 from __future__ import annotations
@@ -25,7 +25,9 @@ from urllib.parse import unquote
 
 from kvnode._core.shared import connection_errors
 from kvnode.base.connections.source_address import SocketAddress
-from kvnode.server.gateway.memory.accounts import AccountHolder
+from kvnode.base.limits import KIB
+from kvnode.server.gateway.memory.accounts import AccountHolder, PoolMemory
+from kvnode.server.gateway.memory.pools import PoolNumber
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
@@ -35,6 +37,13 @@ Headers = Sequence[Header]
 
 TEXT = (b"content-type", b"text/plain; charset=utf-8")
 JSON = (b"content-type", b"application/json")
+
+COPIES = 2
+"""A message is charged this many times, because it is copied while it is converted."""
+LARGE_BYTES = 64 * KIB
+"""A larger body or response takes its memory from a pool."""
+DELAY_SECONDS_MIN = 1.0
+"""A shorter wait only slows a request down, like a slow link."""
 
 
 class ResponseState(Enum):
@@ -106,6 +115,13 @@ class Exchange:
         self.is_half_closed = False
         """The client has stopped sending, but may still be reading."""
         self.is_gone = False
+        self.delay_seconds = 0.0
+        """For how long the gateway has kept the request waiting before it could read it."""
+        self.body_memory: PoolMemory | None = None
+        """The reservation for a large body."""
+        self.reserved_bytes = 0
+        """For the large responses that it holds."""
+        self._responses: list[PoolMemory] = []
         self._added_headers: Headers = ()
         self._charged_bytes = 0
         self._unsent_bytes = 0
@@ -169,10 +185,52 @@ class Exchange:
         self._charged_bytes += size
         self.holder.add(size)
 
-    def charge_response(self, size: int) -> None:
-        """The same for a response. Large responses of all clients wait until it is refunded."""
-        self._unsent_bytes += size
-        self.holder.add_unsent(size)
+    def reserve_body(self, size: int, resume: Callable[[], object]) -> bool:
+        """Return whether a large body of `size` bytes may be read. If not, `resume()` follows.
+
+        Ask again then. The reservation covers the body until `end_body`.
+        """
+        if self.body_memory is None:
+            self.body_memory = self.holder.reserve(PoolNumber.REQUESTS, COPIES * size, resume)
+        self.body_memory.set_awaited(True)
+        return self.body_memory.is_granted
+
+    def end_body(self) -> None:
+        if self.body_memory is not None:
+            self.body_memory.release()
+            self.body_memory = None
+
+    def charge_response(self, size: int, is_stream: bool) -> None:
+        """Charge a message of `size` bytes that a local call has just delivered.
+
+        Messages must be refunded in the same order.
+        """
+        if size <= LARGE_BYTES:
+            self._unsent_bytes += COPIES * size
+            self.holder.add_unsent(COPIES * size)
+            return
+        pool = PoolNumber.CHUNKS if is_stream else PoolNumber.RESPONSES
+        memory = self.holder.take(pool, COPIES * size)
+        memory.set_awaited(True)
+        self._responses.append(memory)
+        self.reserved_bytes += COPIES * size
+
+    def refund_response(self, size: int) -> None:
+        if size <= LARGE_BYTES:
+            self._unsent_bytes -= COPIES * size
+            self.holder.add_unsent(-COPIES * size)
+        else:
+            self._responses.pop(0).release()
+            self.reserved_bytes -= COPIES * size
+
+    def is_caller_visible(self) -> bool:
+        """Return whether the client is connected, and the gateway would notice if it left."""
+        return not (self.is_half_closed or self.is_gone)
+
+    def waits_for_client(self) -> bool:
+        """Return whether only the client can make the exchange go on, by reading or sending."""
+        is_arriving = self.body_memory is not None and not self.is_body_taken
+        return is_arriving or not self.is_writable()
 
     def wait_at_most(self, seconds: float) -> Steps[None]:
         """Wait for the next event, or until the time has passed."""
@@ -230,7 +288,10 @@ class Exchange:
             self._steps = self._reader = None  # they refer back, and a cycle would delay freeing
             self.holder.add(-self._charged_bytes)
             self.holder.add_unsent(-self._unsent_bytes)
-            self.holder.message_done()
+            self.end_body()
+            while self._responses:
+                self._responses.pop().release()
+            self.reserved_bytes = 0
             self._on_served()
 
     def _take_input(self) -> bytes:

@@ -10,6 +10,8 @@ cdef class _Connection:
     cdef public object holder, timer, stall_timer
     cdef public RequestParser parser
     cdef public Http1Exchange exchange
+    cdef public Py_ssize_t input_bytes
+    cdef public double pipeline_delay, pipelined_since
     cdef public bint eof, draining, ended, is_reading
 
     cpdef count_buffers(self)
@@ -29,6 +31,7 @@ cdef class Http1Exchange(Exchange):
     cpdef feed(self, bytes data)
     cpdef bytes _take_input(self)
     cpdef bint is_writable(self)
+    cpdef bint is_caller_visible(self)
     cpdef _send_head(self, status, list headers)
     cpdef write(self, bytes data, Py_ssize_t chunk_bytes_left=*)
     cpdef end(self)

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import select
 from collections.abc import Callable
 from functools import partial
 from http import HTTPStatus
@@ -28,6 +29,7 @@ from kvnode.base.connections.peer_certificate import common_name, named_user
 from kvnode.base.connections.source_address import address_of
 from kvnode.server.gateway.handlers.calls import spawn
 from kvnode.server.gateway.http.exchange import (
+    DELAY_SECONDS_MIN,
     App,
     Exchange,
     Header,
@@ -74,7 +76,14 @@ class _Connection:
         self.holder = AccountHolder(site.accounts, transport.abort, cost, self._end_if_idle)
         self.holder.set_peer(self.peer, author_of(self.peer, common_name(certificate)))
         self.holder.count_as_client(self.peer, is_connection=True)
+        self.holder.watch_for_stalls(transport, self._waits_for_client)
         self.parser = RequestParser()
+        self.input_bytes = 0
+        """What the client is charged for input that the application has not taken."""
+        self.pipelined_since = 0.0
+        """Since when further input has waited behind the current request, or 0."""
+        self.pipeline_delay = 0.0
+        """For how many seconds such input has waited behind slow requests."""
         self.exchange: Http1Exchange | None = None
         self.eof = False
         """The client has stopped sending, but may still be reading."""
@@ -113,6 +122,7 @@ class _Connection:
     def data_received(self, data: bytes) -> None:
         if self.ended:
             return
+        self.holder.traffic_bytes += len(data)
         self.parser.feed(data)
         self.count_buffers()
         self.holder.accounts.maybe_measure()
@@ -127,16 +137,32 @@ class _Connection:
         if self.ended:
             return
         input_bytes = self.parser.unparsed_bytes
+        unsent_bytes = self.transport.get_write_buffer_size()
+        may_read = True
         if self.exchange is not None:
             input_bytes += len(self.exchange.body)
-        self.holder.set_buffered(input_bytes + self.transport.get_write_buffer_size())
-        may_read = input_bytes <= limits.HTTP_AHEAD_BYTES_MAX
+            unsent_bytes = max(unsent_bytes - self.exchange.reserved_bytes, 0)
+            memory = self.exchange.body_memory
+            may_read = memory is None or memory.is_granted
+        self.holder.add(input_bytes - self.input_bytes)
+        self.input_bytes = input_bytes
+        self.holder.set_buffered(unsent_bytes)
+        may_read = may_read and input_bytes <= limits.HTTP_AHEAD_BYTES_MAX
         if may_read != self.is_reading:
             self.is_reading = may_read
             if may_read:
                 self.transport.resume_reading()
             else:
                 self.transport.pause_reading()
+
+    def _waits_for_client(self) -> bool:
+        return self.exchange is None or self.exchange.waits_for_client()
+
+    def has_client_closed(self) -> bool:
+        """Return whether the kernel has the end of the input, which may not have been read yet."""
+        poller = select.poll()
+        poller.register(self.transport.get_extra_info("socket").fileno(), select.POLLRDHUP)
+        return bool(poller.poll(0))
 
     def eof_received(self) -> bool:
         """The client has disconnected or half-closed. A stream ends, but any other request still
@@ -192,6 +218,8 @@ class _Connection:
         except HttpError as error:
             self.refuse(error.status)
         self.count_buffers()
+        if self.parser.unparsed_bytes and self.exchange is not None and not self.pipelined_since:
+            self.pipelined_since = self.loop.time()
 
     def _read_head(self) -> None:
         head = self.parser.read_head()
@@ -222,6 +250,7 @@ class _Connection:
                 raise HttpError(400, "data before the end of the handshake")
             self.ended = True
             self.transport.pause_reading()
+            self.holder.add(-self.input_bytes)
             self.holder.add(request.memory_bytes)  # for the library's copy of the handshake
             request.is_websocket = True
             if _websocket_module is None:
@@ -230,6 +259,13 @@ class _Connection:
                 self._hand_over(_websocket_module, request)
             return
         exchange = self.exchange = Http1Exchange(self, request, head)
+        if self.pipelined_since:
+            waited = self.loop.time() - self.pipelined_since
+            self.pipeline_delay += waited if waited >= DELAY_SECONDS_MIN else 0
+            self.pipelined_since = 0.0
+        else:
+            self.pipeline_delay = 0.0
+        exchange.delay_seconds = self.pipeline_delay
         exchange.feed(self._read_body())
         if wants_websocket:
             exchange.respond(text_response(405, "Method Not Allowed"))
@@ -275,6 +311,7 @@ class _Connection:
             self._soon(self._read_next_request)
         else:
             self.exchange = None
+            self.pipelined_since = 0.0
 
     def _read_next_request(self) -> None:
         self.exchange = None
@@ -368,6 +405,15 @@ class Http1Exchange(Exchange):
     def is_writable(self) -> bool:
         return self.connection.stall_timer is None
 
+    def is_caller_visible(self) -> bool:
+        connection = self.connection
+        # The end of the input may be hidden behind pipelined requests that are not read.
+        if self.is_half_closed or connection.parser.unparsed_bytes > limits.HTTP_AHEAD_BYTES_MAX:
+            return False
+        if self.is_gone or connection.transport.is_closing():
+            return False
+        return not (self.delay_seconds and connection.has_client_closed())
+
     def _send_head(self, status: int, headers: list[Header]) -> None:
         """Format the status line and the headers, and add those that delimit the response."""
         connection = self.connection
@@ -420,6 +466,7 @@ class Http1Exchange(Exchange):
     def _on_step_end(self) -> None:
         data, self.unsent = self.unsent, b""
         if data and not self.connection.transport.is_closing():
+            self.holder.traffic_bytes += len(data)
             self.connection.transport.write(data)
 
     def _on_served(self) -> None:

@@ -11,9 +11,10 @@ Invariants:
 import asyncio
 
 from kvnode._core.shared import connection_errors, metrics, refusals
-from kvnode.base.limits import HTTP_STALL_SECONDS
+from kvnode.base.limits import HTTP_STALL_SECONDS, MIB
 from kvnode.server.gateway.grpc.web_calls import WebCall
 from kvnode.server.gateway.http.exchange import (
+    LARGE_BYTES,
     App,
     Exchange,
     Header,
@@ -23,6 +24,9 @@ from kvnode.server.gateway.http.exchange import (
 )
 from kvnode.server.gateway.http.http1_parser import expects_continue, join_headers
 from kvnode.server.gateway.memory.accounts import AccountHolder, MemoryAccounts
+
+BODY_WINDOW_BYTES = MIB
+"""The flow-control window for a large body that has its memory."""
 
 
 class Http2Exchange(Exchange):
@@ -34,6 +38,7 @@ class Http2Exchange(Exchange):
         super().__init__(request, AccountHolder(accounts, self._abort))
         self.holder.set_peer(call.peer, call.author)
         self.holder.count_as_client(call.peer, is_connection=False)
+        self.holder.watch_for_stalls(call.connection, self._waits_for_client)
         self.call = call
         self.is_gone = call.gone
         self.awaits_continue = not call.whole and expects_continue(headers)
@@ -58,6 +63,10 @@ class Http2Exchange(Exchange):
         self.call.abort()
         self.wake()
 
+    def _waits_for_client(self) -> bool:
+        is_arriving = self.body_memory is not None and not self.call.whole
+        return is_arriving or self.stall_timer is not None
+
     def _on_stall(self) -> None:
         refusals.report_refused_call(refusals.NOT_READING)
         self._abort()
@@ -72,7 +81,7 @@ class Http2Exchange(Exchange):
 
     def _take_input(self) -> bytes:
         self.is_body_taken = self.call.whole
-        return self.call.take()
+        return self.call.take(LARGE_BYTES if self.body_memory is None else BODY_WINDOW_BYTES)
 
     def is_writable(self) -> bool:
         if self.call.send_window() > 0:

@@ -18,17 +18,25 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Iterator
+from math import inf
 
 from kvnode._core.shared.connection_errors import contain_errors
 from kvnode.base import limits
-from kvnode.base.codes import Grpc
+from kvnode.base.codes import STATUS, Code, Grpc
 from kvnode.server.gateway.grpc.python_calls import LocalCall
 from kvnode.server.gateway.handlers.errors import Refused
 from kvnode.server.gateway.handlers.local_calls import LocalServices
 from kvnode.server.gateway.handlers.rpc_table import RPCS
 from kvnode.server.gateway.handlers.task_throttle import wake_now_or_soon, wake_soon
 from kvnode.server.gateway.http import json_encoder
-from kvnode.server.gateway.http.exchange import JSON, Exchange, HttpResponse, ResponseState, Steps
+from kvnode.server.gateway.http.exchange import (
+    JSON,
+    LARGE_BYTES,
+    Exchange,
+    HttpResponse,
+    ResponseState,
+    Steps,
+)
 from kvnode.server.gateway.http.json_encoder import JsonEncoder
 from kvnode.server.gateway.http.json_requests import StreamGap, metadata_of
 from kvnode.server.gateway.http.json_schema import MessageTable
@@ -47,9 +55,6 @@ CHUNK_WEIGHT = 16
 STEP_SECONDS = 0.001
 """A stream is parsed for this long before other clients are served."""
 
-COPIES = 2
-"""A response is charged this many times, because it is copied while it is converted."""
-
 DEADLINE_TEXT = "context deadline exceeded"
 TIMEOUT_SECONDS_MIN = 1e-6  # a shorter timeout expires immediately, as it does over gRPC
 
@@ -57,9 +62,14 @@ _HEADERS = (JSON, (b"grpc-metadata-content-type", b"application/grpc"))
 
 
 class JsonCall:
-    """A call that must be closed. Creating it raises Refused if its headers are invalid."""
+    """A call that must be closed. Creating it raises Refused if its headers are invalid.
 
-    def __init__(self, services: LocalServices, exchange: Exchange) -> None:
+    `delay_max` is the `wait_seconds_max` of context/deadlines, if the call can be a write.
+    """
+
+    def __init__(self, services: LocalServices, exchange: Exchange, delay_max: float = inf) -> None:
+        self.delay_max = delay_max
+        self.is_caller_visible = True
         self.services = services
         self.exchange = exchange
         self.metadata, self.timeout = metadata_of(exchange.request)
@@ -70,6 +80,7 @@ class JsonCall:
         """When `timer` expires, by the monotonic clock."""
         self.requests: Iterator[bytes | StreamGap] | None = None
         """Those of a stream that have not been sent yet."""
+        self.has_forwarded = False
         self.is_forwarding_due = False
         self.responses: deque[bytes] = deque()
         self.queued_bytes = 0
@@ -88,6 +99,9 @@ class JsonCall:
         if self.timeout is not None and self.timeout < TIMEOUT_SECONDS_MIN:
             raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE_TEXT)
         self.is_stream = RPCS[path].server_streams
+        is_late = exchange.delay_seconds > self.delay_max and not self.is_stream
+        if is_late and not exchange.is_caller_visible():
+            raise Refused(*STATUS[Code.TIMEOUT])
         call = self.call = self.services.open_local(
             path,
             self._on_message,
@@ -96,12 +110,25 @@ class JsonCall:
             peer=exchange.request.peer,
             connection=exchange.holder,
         )
+        self.is_caller_visible = True
+        if exchange.delay_seconds:
+            call.describe_caller(is_visible=True, delay_seconds=exchange.delay_seconds)
+        self._describe_caller()
         if self.timeout is not None:
             call.set_timeout(self.timeout)  # so that the metrics tell a timeout from a cancellation
             self.deadline = time.monotonic() + self.timeout
             self.timer = asyncio.get_running_loop().call_later(self.timeout, self._on_deadline)
         self.services.request_turn()
         return call
+
+    def _describe_caller(self) -> None:
+        """Tell the call once its client may have left. Its write then can't wait for long."""
+        if self.is_caller_visible and not self.exchange.is_caller_visible():
+            self.is_caller_visible = False
+            if self.call is not None:
+                self.call.describe_caller(
+                    is_visible=False, delay_seconds=self.exchange.delay_seconds
+                )
 
     def open_with(self, path: str, request: bytes) -> None:
         """The same for a call with a single request."""
@@ -121,7 +148,7 @@ class JsonCall:
     def reset(self) -> Steps[None]:
         """Close the call, so that another can be opened. That gets the rest of the timeout."""
         self.close()
-        self.exchange.charge_response(-COPIES * self.received_bytes)
+        self.exchange.refund_response(self.received_bytes)
         self.received_bytes = 0
         self.status = None
         self.is_paused = False
@@ -132,7 +159,7 @@ class JsonCall:
     def _on_message(self, message: bytes) -> None:
         self.responses.append(message)
         self.queued_bytes += len(message)
-        self.exchange.charge_response(COPIES * len(message))
+        self.exchange.charge_response(len(message), self.is_stream)
         is_full = self.queued_bytes > limits.HTTP_QUEUE_BYTES
         if not self.is_stream or (self.call and self.call.is_finished and not is_full):
             return  # its status follows at once, and both then share a packet
@@ -183,6 +210,7 @@ class JsonCall:
                 return
             if isinstance(request, bytes):
                 call.send(request)
+                self.has_forwarded = True
             if time.monotonic() > until:
                 self.is_forwarding_due = True
                 asyncio.get_running_loop().call_soon(
@@ -202,7 +230,9 @@ class JsonCall:
         may_block: the call may wait for ever, so it is cancelled if the client half-closes.
         """
         exchange = self.exchange
-        exchange.charge_response(-COPIES * self.received_bytes)
+        if self.received_bytes > LARGE_BYTES:
+            yield from self.wait_until_sent()
+        exchange.refund_response(self.received_bytes)
         self.received_bytes = 0
         if self.is_paused and self.call and self.queued_bytes <= limits.HTTP_QUEUE_BYTES // 2:
             self.is_paused = False
@@ -217,6 +247,8 @@ class JsonCall:
             if may_block and exchange.is_half_closed and self.requests is None:
                 raise Refused(Grpc.CANCELLED, "context canceled")
             yield
+            if not self.is_stream:
+                self._describe_caller()
         message = self.responses.popleft()
         self.received_bytes = len(message)
         self.queued_bytes -= len(message)
@@ -230,10 +262,14 @@ class JsonCall:
     def has_started(self) -> bool:
         return self.exchange.response is not ResponseState.UNSENT
 
-    def wait_turn(self) -> Steps[None]:
-        """Wait until the client has read enough, and other clients have been served."""
+    def wait_until_sent(self) -> Steps[None]:
+        """Wait until little output is left. A large message keeps its memory until then."""
         while not self.exchange.is_writable():
             yield
+
+    def wait_turn(self) -> Steps[None]:
+        """Wait until the client has read enough, and other clients have been served."""
+        yield from self.wait_until_sent()
         turn: asyncio.Future[None] = asyncio.Future()
         wake_soon(lambda: turn.set_result(None), CHUNK_WEIGHT)
         yield from self.exchange.wait_for(turn)
@@ -291,4 +327,10 @@ class JsonCall:
                 self.exchange.respond(HttpResponse(200, text, _HEADERS))
                 return
         yield from self.write_message(table, message)
+        yield from self.end()
+
+    def end(self) -> Steps[None]:
+        """Complete a unary response."""
+        if self.received_bytes > LARGE_BYTES:
+            yield from self.wait_until_sent()
         self.exchange.end()

@@ -21,6 +21,7 @@ from typing import NamedTuple
 from kvnode._core.shared.refusals import report_refused_call
 from kvnode.base import limits
 from kvnode.base.codes import Grpc
+from kvnode.server.gateway.context.deadlines import wait_seconds_max
 from kvnode.server.gateway.handlers.errors import Refused
 from kvnode.server.gateway.handlers.rpc_table import RPCS, SERVICES, Rpc
 from kvnode.server.gateway.http.exchange import JSON, Exchange, HttpResponse, Steps
@@ -133,6 +134,7 @@ class JsonGateway:
     def __init__(self, site: HttpSite) -> None:
         self.site = site
         self.bytes_max = body_bytes_max(site.config)
+        self.delay_max = wait_seconds_max(site.config.request_seconds)
 
     def serve(self, exchange: Exchange) -> Steps[None]:
         request = exchange.request
@@ -142,7 +144,7 @@ class JsonGateway:
                 raise Refused(Grpc.NOT_FOUND, "Not Found")
             if request.method != "POST" and not request.is_websocket:
                 raise Refused(Grpc.UNIMPLEMENTED, "Method Not Allowed")
-            call = JsonCall(self.site, exchange)
+            call = JsonCall(self.site, exchange, self.delay_max)
             try:
                 if request.is_websocket:
                     yield from self._serve_websocket(route, call)
@@ -161,7 +163,7 @@ class JsonGateway:
         body = yield from read_body(call.exchange, self.bytes_max)
         request = yield from parse(call.exchange, route.request, body, self.site.config)
         del body
-        call.exchange.holder.message_done()  # a large response needs a turn of its own
+        call.exchange.end_body()  # the call charges the request from here on
         if route.rpc.name == "Range" and may_be_large(request):
             yield from serve_list(call, request)
             return
@@ -183,6 +185,8 @@ class JsonGateway:
                 del message  # the stream may be idle for long, and this is no longer charged
         except Refused as refused:
             if not call.has_started:
+                if refused.status is Grpc.INVALID_ARGUMENT and not call.has_forwarded:
+                    raise  # as in etcd, an invalid body gets a unary call's error
                 exchange.start(HTTP_STATUS[refused.status], [JSON])
             exchange.write(b'{"error":' + refusal_json(refused) + suffix)
         if not call.has_started:
@@ -200,10 +204,14 @@ class JsonGateway:
         exchange.accept(self.bytes_max, subprotocol)
         while not (body := exchange.take()):
             yield
-        exchange.charge(len(body))
+        if exchange.body_memory is None:
+            exchange.charge(len(body))
         try:
             request = yield from parse(exchange, route.request, body, self.site.config)
+            del body
+            exchange.end_body()
             call.open_with(route.rpc.path, request)
+            del request
             response = (yield from call.receive(may_block=False)) or b""
             # The response is a single message, and sending it makes six copies.
             if len(response) > exchange.holder.accounts.budget.websocket_response:
@@ -213,6 +221,7 @@ class JsonGateway:
                     "the response is too large for a WebSocket: use POST, or set a limit",
                 )
             yield from call.write_message(route.response, response)
+            yield from call.wait_until_sent()
         except Refused as refused:
             exchange.write(refusal_json(refused))
         exchange.end()

@@ -19,8 +19,8 @@ from kvnode.base.codes import Grpc
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.handlers.errors import Refused
 from kvnode.server.gateway.http import json_encoder
-from kvnode.server.gateway.http.exchange import Steps
-from kvnode.server.gateway.http.json_call import COPIES, SHORT_BYTES, JsonCall
+from kvnode.server.gateway.http.exchange import COPIES, Steps
+from kvnode.server.gateway.http.json_call import SHORT_BYTES, JsonCall
 from kvnode.server.gateway.http.json_encoder import JsonEncoder, nested_message, split_message
 from kvnode.server.gateway.http.json_schema import table_of
 
@@ -164,7 +164,7 @@ def _send(
         yield from _write_keys(call, part, prefix=b"," if call.has_started else before)
         del part
     call.write_piece(after, is_last=True)
-    call.exchange.end()
+    yield from call.end()
 
 
 def _write_keys(call: JsonCall, keys: bytes, prefix: bytes) -> Steps[None]:

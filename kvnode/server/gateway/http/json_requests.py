@@ -7,7 +7,7 @@ Invariants:
   1. An oversized body is refused by its Content-Length, or as soon as it exceeds the limit. In a
      stream, each message has a limit of its own.
   2. Streams are parsed in steps, and large bodies in a thread, so neither blocks the loop.
-  3. A body is charged to the client. A large one waits while memory is short.
+  3. A small body is charged to the client. A large one waits for its reservation.
 """
 
 from __future__ import annotations
@@ -27,7 +27,15 @@ from kvnode.base.codes import Grpc
 from kvnode.config.node_config import Config
 from kvnode.server.gateway.handlers.errors import Refused
 from kvnode.server.gateway.http import json_decoder
-from kvnode.server.gateway.http.exchange import JSON, Exchange, HttpResponse, Request, Steps
+from kvnode.server.gateway.http.exchange import (
+    DELAY_SECONDS_MIN,
+    JSON,
+    LARGE_BYTES,
+    Exchange,
+    HttpResponse,
+    Request,
+    Steps,
+)
 from kvnode.server.gateway.http.json_scanner import JsonError, JsonSplitter, ValueTooLargeError
 from kvnode.server.gateway.http.json_schema import MessageTable
 
@@ -119,16 +127,18 @@ def read_body(exchange: Exchange, bytes_max: int) -> Steps[bytes]:
     announced_bytes = int(length) if length.isdigit() else 0
     if announced_bytes > bytes_max:
         raise refuse_large_body(bytes_max)
-    if announced_bytes > limits.HTTP_AHEAD_BYTES_MAX:
-        yield from _wait_for_memory(exchange)  # before a `take` lets the connection read more
+    if announced_bytes > LARGE_BYTES:
+        # This comes before a `take` lets the connection read more.
+        yield from _wait_for_memory(exchange, announced_bytes)
     while not exchange.is_body_taken:
         if chunk := exchange.take():
             body += chunk
-            exchange.charge(len(chunk))
             if len(body) > bytes_max:
                 raise refuse_large_body(bytes_max)
-            if len(body) > limits.HTTP_AHEAD_BYTES_MAX:
-                yield from _wait_for_memory(exchange)
+            if exchange.body_memory is None:
+                exchange.charge(len(chunk))
+                if len(body) > LARGE_BYTES:  # a chunked body may have any size
+                    yield from _wait_for_memory(exchange, bytes_max)
         elif not exchange.is_body_taken:
             if seconds_left <= 0:
                 report_refused_call("its body did not arrive in time")
@@ -136,13 +146,18 @@ def read_body(exchange: Exchange, bytes_max: int) -> Steps[bytes]:
             started = time.monotonic()
             yield from exchange.wait_at_most(seconds_left)
             seconds_left -= time.monotonic() - started
+    if exchange.body_memory is not None:
+        exchange.body_memory.set_awaited(False)
     return bytes(body)
 
 
-def _wait_for_memory(exchange: Exchange) -> Steps[None]:
-    resumed: asyncio.Future[None] = asyncio.Future()
-    if exchange.holder.wait_if_congested(lambda: resumed.set_result(None)):
-        yield from exchange.wait_for(resumed)
+def _wait_for_memory(exchange: Exchange, size: int) -> Steps[None]:
+    started = time.monotonic()
+    while not exchange.reserve_body(size, exchange.wake):
+        yield
+    seconds = time.monotonic() - started
+    if seconds >= DELAY_SECONDS_MIN:
+        exchange.delay_seconds += seconds
 
 
 def parse(exchange: Exchange, table: MessageTable, body: bytes, config: Config) -> Steps[bytes]:
@@ -169,21 +184,30 @@ def parse_stream(
 ) -> Iterator[bytes | StreamGap]:
     """Yield the messages of a body as they arrive, and a gap after each piece of input.
 
-    As in etcd, the first value that can't be parsed ends them. Without `has_several`, only the
-    first is read. Raises Refused for a message above HTTP_STREAM_BYTES_MAX.
+    As in etcd, a later value that can't be parsed only ends them. Without `has_several`, only the
+    first is read, and an empty body is an empty message. Raises Refused if the first value is
+    invalid, and for a message above HTTP_STREAM_BYTES_MAX.
     """
     splitter = JsonSplitter(limits.HTTP_STREAM_BYTES_MAX)
+    is_first = True
     while not exchange.is_body_taken:
         chunk = exchange.take()
         try:
             for text in splitter.split(chunk):
                 yield json_decoder.decode(table, text)
+                is_first = False
                 if not has_several:
                     return
-        except JsonError:
+        except JsonError as error:
+            if is_first:
+                raise Refused(Grpc.INVALID_ARGUMENT, str(error)) from None
             return
         except ValueTooLargeError as error:
             report_refused_call("a message in its JSON stream is too large")
             raise Refused(Grpc.RESOURCE_EXHAUSTED, str(error)) from None
         if not exchange.is_body_taken:
             yield StreamGap.MORE_INPUT if chunk else StreamGap.NO_INPUT
+    if is_first and splitter.is_inside_value:
+        raise Refused(Grpc.INVALID_ARGUMENT, "unexpected EOF")
+    if not has_several:
+        yield b""

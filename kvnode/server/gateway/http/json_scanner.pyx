@@ -211,6 +211,10 @@ cdef class JsonSplitter:
         self.scanner = Scanner()
         self.value = bytearray()
 
+    @property
+    def is_inside_value(self) -> bool:
+        return len(self.value) > 0
+
     def split(self, bytes data not None):
         """Yields the text of each value that the stream's next bytes complete.
 

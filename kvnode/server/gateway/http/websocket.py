@@ -29,7 +29,14 @@ from websockets.server import ServerProtocol
 
 from kvnode._core.shared import connection_errors, refusals
 from kvnode.base import limits
-from kvnode.server.gateway.http.exchange import App, Exchange, HttpResponse, Request, ResponseState
+from kvnode.server.gateway.http.exchange import (
+    LARGE_BYTES,
+    App,
+    Exchange,
+    HttpResponse,
+    Request,
+    ResponseState,
+)
 from kvnode.server.gateway.memory.accounts import AccountHolder
 
 STEP_BYTES = 2048
@@ -79,12 +86,16 @@ class WebSocket(Exchange):
         self.messages: deque[bytes] = deque()
         self.queued_bytes = 0
         """The memory that `messages` take."""
+        self.waiting_since = 0.0
+        self.input_charged = 0
+        self.message_bytes_max = 0
         self.unsent_parts: list[bytes] = []
         """The start of the next outgoing message."""
         self.has_room = True
         self.silent_intervals = 0
         self.timer = self.loop.call_later(limits.WEBSOCKET_PING_SECONDS, self._check_silence, 0)
         connections.add(self)
+        holder.watch_for_stalls(transport, self.waits_for_client)
         if self.handshake.status_code == 101:
             self.run(app)
         else:
@@ -117,6 +128,7 @@ class WebSocket(Exchange):
 
     def data_received(self, data: bytes) -> None:
         self.silent_intervals = 0
+        self.holder.traffic_bytes += len(data)
         self.unparsed += data
         self._charge()
         self.holder.accounts.maybe_measure()
@@ -151,13 +163,20 @@ class WebSocket(Exchange):
 
     def _charge(self) -> None:
         if not self.transport.is_closing():
-            self.holder.set_buffered(self._input_bytes() + self.transport.get_write_buffer_size())
+            is_covered = self.body_memory is not None and self.body_memory.is_granted
+            input_bytes = len(self.unparsed) if is_covered else self._input_bytes()
+            self.holder.add(input_bytes - self.input_charged)
+            self.input_charged = input_bytes
+            unsent_bytes = self.transport.get_write_buffer_size()
+            self.holder.set_buffered(max(unsent_bytes - self.reserved_bytes, 0))
 
     def _flush(self) -> None:
         """Write the library's output, and close the connection if that was its last."""
         output = self.protocol.data_to_send()
         if output and not self.transport.is_closing():
-            self.transport.write(b"".join(output))
+            data = b"".join(output)
+            self.holder.traffic_bytes += len(data)
+            self.transport.write(data)
         self._charge()
         if SEND_EOF in output:
             self._close()
@@ -227,11 +246,25 @@ class WebSocket(Exchange):
     def _control_reading(self) -> None:
         """Pause reading while the parser or the application lags, or memory is short."""
         is_lagging = self.unparsed or self.queued_bytes > limits.HTTP_AHEAD_BYTES_MAX
-        is_large = self._input_bytes() > limits.HTTP_AHEAD_BYTES_MAX
-        if is_lagging or (is_large and self.holder.wait_if_congested(self._resume_reading)):
+        is_large = self.parser_bytes + len(self.fragments) > LARGE_BYTES + FRAMING_BYTES
+        if is_lagging or (is_large and not self._reserve_message()):
             self.transport.pause_reading()
         else:
             self._resume_reading()
+
+    def _reserve_message(self) -> bool:
+        """Return whether the large message that is arriving has its memory."""
+        if self.body_memory is None:
+            self.waiting_since = time.monotonic()
+        return self.reserve_body(self.message_bytes_max, self._on_granted)
+
+    def _on_granted(self) -> None:
+        self.delay_seconds += time.monotonic() - self.waiting_since
+        self._control_reading()
+
+    def is_caller_visible(self) -> bool:
+        # After a wait for memory, a close frame may still be unread.
+        return not (self.is_gone or self.delay_seconds)
 
     def _on_frame(self, frame: Frame) -> None:
         """Collect a message. The library answers pings and close frames itself."""
@@ -253,6 +286,7 @@ class WebSocket(Exchange):
 
     def accept(self, message_bytes_max: int, subprotocol: str | None) -> None:
         self.response = ResponseState.STARTED
+        self.message_bytes_max = message_bytes_max
         if subprotocol:
             self.handshake.headers["Sec-WebSocket-Protocol"] = subprotocol
         self.protocol = ServerProtocol(state=_OPEN, max_size=message_bytes_max, logger=_silent)
@@ -274,7 +308,8 @@ class WebSocket(Exchange):
         message = self.messages.popleft()
         self.queued_bytes -= len(message) + MESSAGE_BYTES
         self._charge()
-        self.holder.message_done()
+        if self.body_memory is not None:
+            self.body_memory.set_awaited(False)
         if not self.messages:
             self._control_reading()
         return message + b"\n"

@@ -95,6 +95,7 @@ cdef enum:
     TIMES_BYTES = 16  # in LEASE_TIMES_OK: u64 time left, u64 granted TTL
     SCRATCH_KEEP = 1 << 20
     LARGE_BYTES = 1 << 20
+    SMALL_BYTES = 65536  # a larger response needs a reservation
     UNREAD_BYTES_MAX = 16 << 20  # of a keep-alive stream: about 300,000 responses
 
 METHODS = (
@@ -557,11 +558,7 @@ cdef class LeaseCalls(MethodHandler):
             self.end_job(job, CODE_CANCELLED)
             return True
         if not job.request.callback and self.calls.request_space(job.request.call) <= 0:
-            # The client is not reading. Its listing is dropped, and `on_space` queues the request
-            # again (invariant 4).
-            self.forget_job(job)
-            self.blocked[key_of(job.request.call)] = job.request
-            return True
+            return self.block(job)
         # Only one listing at a time may grow beyond LARGE_BYTES. The others wait (invariant 6).
         if job.listing.held_bytes > LARGE_BYTES:
             if self.large is not None and self.large is not job:
@@ -569,7 +566,17 @@ cdef class LeaseCalls(MethodHandler):
             self.large = job
         if job.listing.step(self.admission, reader, job.request.user) == STATUS_PAUSED:
             return False
+        cdef int64_t size = job.listing.out.n
+        cdef bint is_large = size > SMALL_BYTES and not (job.request.callback or job.listing.code)
+        if is_large and not self.calls.request_chunk(job.request.call, size, size):
+            return self.block(job)
         self.end_job(job, job.listing.code)
+        return True
+
+    cdef bint block(self, ListingJob job) except -1:
+        """Drops a listing that can't be sent now. `on_space` queues it again (invariant 4)."""
+        self.forget_job(job)
+        self.blocked[key_of(job.request.call)] = job.request
         return True
 
     cdef void forget_job(self, ListingJob job) noexcept:
@@ -635,6 +642,7 @@ cdef class LeaseCalls(MethodHandler):
             self.callbacks.pop(request.callback)[0](CODE_OK, self.take_scratch())
             return 0
         self.calls.end_message(request.call)
+        self.calls.end_output(request.call)
         return self.end_request(request.call, CODE_OK)
 
     cdef int answer_batch(self, LeaseBatch batch, RangeReader reader) except -1:

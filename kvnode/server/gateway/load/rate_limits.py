@@ -219,6 +219,10 @@ class RateLimit:
             self.refused += 1
             report_refused_call("the queue of its rate limit is full: see `kvnode top`")
             return False
+        deadline = self.deadlines.current()
+        if pipeline:
+            # A sole member has no timeout, but can't see whether a native caller still waits.
+            deadline = min(deadline, self.loop.time() + self.deadlines.wait_seconds_max)
         held = _Held(
             label,
             items,
@@ -226,7 +230,7 @@ class RateLimit:
             self.deadlines.keeping(resume),
             is_wanted,
             refuse,
-            deadline=self.deadlines.current(),
+            deadline=deadline,
             arrival_number=next(self.arrival_numbers),
             pipeline=pipeline if refuse else 0,
         )

@@ -18,7 +18,7 @@ from kvnode.config.node_config import Config
 from kvnode.server.gateway.admission.admission import Admission
 from kvnode.server.gateway.context.cluster_view import ClusterView
 from kvnode.server.gateway.context.database_view import DatabaseView
-from kvnode.server.gateway.context.deadlines import Deadlines
+from kvnode.server.gateway.context.deadlines import Deadlines, wait_seconds_max
 from kvnode.server.gateway.context.links import ReconnectingLink
 from kvnode.server.gateway.context.turns import TurnScheduler
 from kvnode.server.gateway.dispatch.dispatcher import Dispatcher
@@ -137,9 +137,14 @@ def create_paths(
     # While the only gateway stalls, its member acknowledges no newer write.
     stall_seconds_max = cluster.timeout if config.gateways > 1 else inf
     deadlines = Deadlines(
-        turns.loop.time, turns.loop.call_later, cluster.request_timeout(), stall_seconds_max
+        turns.loop.time,
+        turns.loop.call_later,
+        cluster.request_timeout(),
+        stall_seconds_max,
+        wait_seconds_max(cluster.timeout),
     )
     accounts = MemoryAccounts(config.gateway_budget)
+    accounts.pools.request_turn = turns.soon
     http2 = create_http2(config, accounts, admission)
 
     writers = ResponseWriters(accounts)

@@ -2,45 +2,31 @@
 """Counts the memory that a gateway holds for each client, and decides which clients must wait.
 
 A client can send faster than the Raft log commits, or ask for responses and never read them. Either
-would fill the gateway's memory. The simple remedy is to count. Each protocol charges the client's
-account for every byte that it holds, and refunds the byte when it is freed. Before it takes more,
-it asks here for a decision: GO, WAIT or REFUSE.
+would fill the gateway's memory. So every byte that a protocol holds is either covered by a
+reservation in one of the `pools`, or charged to the client's account as general memory. Before a
+protocol takes more, it asks here.
 
 The obvious rule would be to refuse everything above a limit. But etcd serves large bursts, and its
-clients handle a refusal badly: a Go watch ends for good. So a large message waits for memory, and
-small calls overtake it. A request is refused only as a last resort: if its client already holds too
-much (`for_request`), or the requests in execution do (`for_execution`).
+clients handle a refusal badly: a Go watch ends for good. So output and large requests wait. A
+request is refused only as a last resort: if its client holds too much (`for_request`), or the
+requests in execution do (`for_execution`).
 
-Waiting could deadlock, because whoever waits may hold the memory that others wait for:
+A client could block itself, so its account has separate limits:
 
-- A client's waiting requests could take the memory that their own responses need. So an account
-  counts requests and unread output separately, and each has its own limit.
-- A program may neglect a watch, and still read and write through the same connection. With one
-  limit for all output, the unread events would block those calls. So each kind of output has its
-  own threshold (`for_output`). Watches stop early, which leaves memory for reads and writes.
-- A thousand connections could each send half of a large put. The memory would be used up, and no
-  put could run. So under memory pressure, large requests queue up, and each is read to its end once
-  it is admitted (`wait_if_congested`).
-- Large responses wait while too much output is unsent (`admit_response`). Most are then sent in
-  chunks. One that must be fully buffered gets all its memory at once (`admit_whole`), so that it
-  never holds a part while it waits for the rest. A write can't wait once it has run, so it reserves
-  the memory for its response before it is proposed (`admit_write_response`).
-- A client that has stalled may never free its memory. So whoever has waited long enough is admitted
-  anyway, at a low rate (`admit_next`, `move_ceiling`).
+- Its waiting requests could take the memory that their own responses need. So requests and unread
+  output are counted apart.
+- It may neglect a watch, and still read and write through the same connection. So its streams stop
+  earlier than its calls (`stream_room`), and it may claim only a share of each pool (`may_claim`).
 
-At the hard limit, a client gets no more output while its unread output exceeds an equal share of
-the memory. The accounts can't see what libzmq and OpenSSL allocate. So `monitor` measures
-the process, and sets `exhausted`.
-
-docs/internals/memory.md has all rules, and config/memory_plan all thresholds. This module is not
+docs/internals/memory.md has all rules, and config/memory_plan all sizes. This module is not
 thread-safe.
 
 Invariants:
-  1. `in_bytes` and `out_bytes` are 0 once a client is gone and its requests have ended.
+  1. An account holds nothing once its client is gone and its requests have ended.
   2. An account's number is reused only when no RequestHandle can be charged to it any more
      (`refs`).
   3. NODE_ACCOUNT belongs to the node itself and has no limit.
-  4. An admitted request or fully buffered response never waits for another client's memory.
+  4. The general memory and each pool stay within their terms of the sum (`excess_bytes`).
 """
 
 from collections import OrderedDict
@@ -49,69 +35,41 @@ from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.shared.codes cimport USER_NOBODY
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.work cimport CLIENT_WORK, WORK_PYTHON
+from kvnode.server.gateway.context.request_handle cimport (
+    LARGE_RESPONSE,
+    NO_VALUES,
+    SMALL_RESPONSE,
+    WORST_CASE,
+)
+from kvnode.server.gateway.memory.pools cimport CHUNKS, OVERSIZED, POOLS, REQUESTS, RESPONSES, fits
 from kvnode.server.gateway.metering.load_meter cimport UNBOUND, name_client
 
 from kvnode._core.shared import metrics, refusals
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_of, grantor_of
 from kvnode.base.connections.source_address import address_of, host_of, source_of
-from kvnode.base.limits import RESPONSE_BYTES_MAX
 from kvnode.base.system.open_files import has_room_for_client
 
 cdef enum:
     BYTES_PER_SLOT = 16384  # 64 MiB allow 4,096 open calls, and leave room for their messages
     SLOTS_MIN = 8
-    ESTIMATE_FIRST = 16 << 20  # of a transaction's response, in bytes
-    ESTIMATE_MAX = 1 << 30
-    ESTIMATE_MIN = 256
     RUNNING_READS_MAX = 100  # per client, because the long reads of all clients take turns
     BUDGET_BYTES = 2097152  # response bytes per client and turn
     FIRST_CALL_NS = 1000000000  # a new connection has this long before it counts as idle
     MEASURE_NS = 2000000
-    RESUME_MAX = 16  # paused connections that a tick resumes after congestion
-    STALLED_TICKS = 10  # after these, the temporary limit for large responses rises
-    OVERDRAFT_TICKS = 50  # in this many, large requests that wait in vain gain one `overdraft`
-    UNKNOWN_MESSAGE_BYTES = 4 << 20  # the default limit of a JSON body
+    CROWDED_PART = 64  # of the total; a client that holds more is refused if memory is crowded
+    WRITE_BYTES_MIN = 4096
 
 cdef WaitingRequest EMPTY
-cdef int64_t response_bytes_max = RESPONSE_BYTES_MAX
+
+GENERAL = POOLS
+"""Stands for the general memory among the numbers of the pools."""
 
 
 cdef tuple client_of(Account *account, uint32_t user):
     """Returns (user, author, address, name), which name a request's client in the server log."""
     address = account.address.data()[:account.address.size()]
     return user, author_of_account(account), address, <bytes> account.client.name
-
-
-cdef inline int64_t unread_bytes(const Account *account, Output output) noexcept nogil:
-    """Returns the unread bytes that count against this kind of output.
-
-    A revision or a write's response is queued whole, however large. If an unread revision of 60 MiB
-    counted in full, even a put would wait until the program reads its watch. So a stream counts as
-    one `unread_step` at most. The bytes above that cap, here 52 MiB, are in `stream_excess`.
-
-    A unary response is capped in this way only for small calls. Large output can safely wait for
-    it, because gRPC libraries read a unary response without the program's help.
-    """
-    cdef int64_t excess = account.stream_excess + (account.unary_excess if output == SMALL else 0)
-    return account.out_bytes - excess
-
-
-cdef inline int64_t unsent_bytes(MemoryAccounts accounts) noexcept nogil:
-    return accounts.out_bytes + accounts.unsent_in_bytes
-
-
-cdef inline int64_t reservations_max(MemoryAccounts accounts) noexcept nogil:
-    """Returns what the open writes may reserve. The applier may build their responses at once."""
-    return min(accounts.pools.responses, response_bytes_max)
-
-
-cdef inline bint admit_to_pool(MemoryAccounts accounts) noexcept nogil:
-    """Returns whether the unsent responses of all clients leave room for another large one."""
-    if unsent_bytes(accounts) >= max(accounts.pools.responses, accounts.ceiling):
-        return False
-    accounts.stalled_ticks = 0
-    return True
 
 
 cdef int count_source(dict connections, AccountHolder holder, int sign) except -1:
@@ -133,19 +91,11 @@ cdef class MemoryAccounts:
     def __cinit__(self, budget not None):
         self.budget = budget
         self.limits = vars(self.budget)
-        self.unread_max = [
-            budget.unread_range_streams,
-            budget.unread_streams,
-            budget.unread_reads,
-            budget.unread_writes,
-            budget.unread_small,
-        ]
-        self.pools = self.budget.pools(0)
-        self.messages_max = self.pools.full
+        self.pools = Pools(budget)
+        self.room = self.limits.general
         self.load = LoadMeter()
         self.holders = set()
         self.connections = {}
-        self.paused = OrderedDict()
         self.new_account()  # NODE_ACCOUNT
 
     def __dealloc__(self):
@@ -164,7 +114,7 @@ cdef class MemoryAccounts:
         account.refs = 1
         account.served_turn = self.turn  # so that it does not overtake the clients that wait
         account.write_turn = self.turn
-        account.estimate = ESTIMATE_FIRST
+        account.payer = account
         return account
 
     cdef Account *add_holder(self, AccountHolder holder) except NULL:
@@ -192,13 +142,15 @@ cdef class MemoryAccounts:
             return 0
         self.fixed_bytes += sign * holder.fixed
         metrics.CONNECTIONS_BYTES.set(self.fixed_bytes)  # other gateways compare theirs with it
-        self.pools = self.budget.pools(self.fixed_bytes)
+        self.room = self.limits.general - min(self.fixed_bytes, self.budget.general_connections)
         return count_source(self.connections, holder, sign)
 
     cdef void unref(self, Account *account) noexcept nogil:
         account.refs -= 1
         if account.refs == 0:
             self.free_numbers.push_back(account.number)
+            if account.payer != account:
+                self.unref(account.payer)
 
     def check(self) -> None:
         """Asserts the totals, and invariants 1 and 2. For tests, between turns."""
@@ -219,23 +171,35 @@ cdef class MemoryAccounts:
             assert (account.refs == 0) == (account.number in unused)
             if account.refs == 0:
                 assert account.in_bytes == account.out_bytes == 0, "a free account holds bytes"
+                assert account.queued_bytes == account.value_writes == 0
                 assert account.expected == account.read_bytes == 0, "a free account has requests"
-                assert account.stream_excess == account.unary_excess == 0
+                assert not any(account.holdings.claimed), "a free account has reservations"
+                assert not any(account.holdings.awaited) and account.holdings.granted == 0
         assert self.read_bytes == sum([account.read_bytes for account in self.table])
         assert in_bytes == self.in_bytes
-        assert out_bytes == self.out_bytes + self.shared_bytes
+        assert out_bytes >= self.out_bytes  # each recipient also counts its shared bytes
         assert self.clients == len(held) == len(self.holders)
         assert self.fixed_bytes == sum([holder.fixed for holder in self.holders])
-        assert self.unsent_in_bytes == sum([holder.unsent for holder in self.holders])
-        assert self.upload_bytes == sum(
-            [holder.message_bytes for holder in self.holders if holder.admitted]
-        )
-        assert 0 <= self.whole_bytes <= self.out_bytes
-        # The gateway's own writes have no size, so only their references show that they are open.
-        has_own_writes = self.table[NODE_ACCOUNT].refs > 1
-        has_writes = has_own_writes or any([account.write_bytes for account in self.table])
-        assert self.reserved_bytes == 0 or has_writes, "memory is reserved for no write"
-        assert self.holders.issuperset(self.paused), "a closed connection is paused"
+        assert self.pools.used_bytes >= sum([account.holdings.granted for account in self.table])
+        if self.free_numbers.size() + 1 == self.table.size() and self.table[NODE_ACCOUNT].refs == 1:
+            assert self.general_bytes() == self.pools.used_bytes == 0, "memory is held for nobody"
+
+    @property
+    def charged_bytes(self) -> int:
+        """All memory that is in use for messages and calls, without the connections themselves."""
+        return self.used_bytes()
+
+    cdef int64_t used_bytes(self) noexcept:
+        # The node's own account has the reservations for worst cases, which are rarely used.
+        cdef int64_t unused = self.table[NODE_ACCOUNT].holdings.granted
+        return self.general_bytes() + self.pools.used_bytes - unused
+
+    @property
+    def excess_bytes(self) -> int:
+        """By how much the charges exceed the sum, without the oversized messages. For tests."""
+        pooled = sum([self.pools.used(pool) for pool in range(<int> OVERSIZED)])
+        general = self.limits.general - self.room + self.general_bytes()
+        return max(general + pooled - self.limits.total, 0)
 
     def connection_labels(self) -> list:
         """Returns a client label (gateway/load) for each connection. It has the latest user."""
@@ -259,7 +223,7 @@ cdef class MemoryAccounts:
     cpdef int maybe_measure(self) except -1:
         """Calls `measure` unless it has just run. Call it after reading from a client."""
         cdef uint64_t pause_ns = MEASURE_NS
-        if self.for_gateway() == GO and self.held_bytes() <= self.limits.busy:
+        if self.used_bytes() <= self.limits.busy and not self.has_pressure():
             # Far from the limit, measuring less often is enough. Clients can fill about one byte
             # per nanosecond, so the free bytes give the interval: 32 MiB take at least 33 ms.
             pause_ns = max(pause_ns, <uint64_t> self.limits.busy)
@@ -268,55 +232,54 @@ cdef class MemoryAccounts:
             self.measured_ns = meter_now_ns()
         return 0
 
-    cdef Decision for_gateway(self) noexcept nogil:
-        """Returns WAIT under memory pressure, REFUSE at the hard limit, and otherwise GO."""
-        if self.exhausted or self.held_bytes() > self.pools.full:
-            return REFUSE
-        return WAIT if self.overloaded or self.held_bytes() > self.pools.tight else GO
-
     cdef Decision for_execution(self, int64_t n) noexcept nogil:
         """Returns the decision on reading any request, while those in execution take n bytes."""
         if n > self.limits.executing_max:
             return REFUSE
         return WAIT if n > self.limits.executing else GO
 
-    cdef bint above_share(self, int64_t n) noexcept nogil:
-        """Whether the gateway is at its hard limit, and n bytes exceed an equal share."""
-        return self.for_gateway() == REFUSE and n > self.equal_share()
-
     cdef Decision for_request(self, const Account *account) noexcept nogil:
         """Returns the decision on a client's next request. WAIT: slow the client down."""
-        cdef int64_t held = max(account.in_bytes, unread_bytes(account, SMALL))
-        if account.number == NODE_ACCOUNT:
+        cdef int64_t held = max(account.in_bytes, account.out_bytes)
+        if held <= ALLOWANCE or account.number == NODE_ACCOUNT:
             return GO
-        if held > self.limits.client or (self.exhausted and held > self.limits.small):
+        if held > self.limits.client or self.is_full():
             return REFUSE
-        # With 1,000 clients, an equal share is 640 KiB, which is less than one large put. That put
-        # should wait. So only a client that holds more than its uploads may take is refused.
-        if held > self.limits.uploads and self.above_share(held):
+        if self.exhausted and held > self.limits.small:
             return REFUSE
-        return WAIT if held > self.limits.client_busy else GO
+        # The largest clients are refused earlier, so that they can't use up the memory of the rest.
+        if held > self.limits.total // CROWDED_PART and self.is_crowded():
+            return REFUSE
+        return WAIT if held > self.limits.client // 2 else GO
 
-    cdef Decision for_output(self, const Account *account, Output output) noexcept nogil:
-        """Returns the decision on a client's next output of this kind: GO or WAIT."""
-        cdef int64_t unread = unread_bytes(account, output)
-        if account.number == NODE_ACCOUNT:
-            return GO
-        if output <= STREAM and account.out_bytes > self.limits.unread_real:
-            # `unread` caps each stream. Four watches with a revision of 300 MiB each would
-            # count as 32 MiB, and fill the gateway. So the real size has a limit too.
-            return WAIT
-        return WAIT if unread >= self.unread_max[<int> output] or self.above_share(unread) else GO
+    cdef bint may_queue(self, const Account *account, int64_t unread_max) noexcept nogil:
+        """Whether a client may get more small output, if it may leave `unread_max` bytes unread."""
+        cdef int64_t unread = account.out_bytes + account.expected
+        cdef int64_t output = self.out_bytes + self.shared_bytes
+        if unread >= unread_max:
+            return account.number == NODE_ACCOUNT
+        if self.is_full():
+            # Waiting requests may fill the memory, so their responses have an eighth of their own.
+            return unread <= ALLOWANCE and 8 * output < self.room
+        # Clients that don't read can take only a quarter. The rest is for those that do.
+        return unread <= self.limits.small or not (4 * output > self.room or self.is_crowded())
+
+    cdef bint may_respond(self, const Account *account) noexcept nogil:
+        """Whether a client's next request may run, as far as its response is small."""
+        if self.may_queue(account, self.limits.unread) or account.number == NODE_ACCOUNT:
+            return True
+        self.has_delayed_output |= account.out_bytes + account.expected < self.limits.unread
+        return False
 
     cdef Decision for_read(self, const Account *account) noexcept nogil:
         """Returns the decision on starting a client's next read.
 
         REFUSE means that too many of its requests wait already.
         """
-        # The size of the response is not known yet. The read may start as a small one, because
-        # `admit_response` can still make it wait.
+        # The size of the response is not known yet. The read may start as a small one, because a
+        # large response can still wait for its pool.
         if account.number == NODE_ACCOUNT or (
-            self.for_output(account, SMALL) == GO
+            self.may_respond(account)
             and account.read_bytes <= self.limits.uploads
             and account.running_reads < RUNNING_READS_MAX
         ):
@@ -331,19 +294,19 @@ cdef class MemoryAccounts:
         A native client (`is_ordered`) needs no such relief. It stops sending at its credit, the
         bytes of unanswered requests that its protocol allows.
         """
-        cdef bint is_busy = account.in_bytes > self.limits.client_busy and not account.is_ordered
-        return not is_busy and self.for_gateway() == GO
+        cdef bint is_busy = account.in_bytes > self.limits.client // 2 and not account.is_ordered
+        return not (is_busy or self.has_pressure())
 
     cdef int64_t upload_room(self, const Account *account) noexcept nogil:
         """Returns the bytes of uploads above which a client may start no further one.
 
-        An *upload* is a large request that is still arriving (grpc/request_windows). If the result
+        An *upload* is a request that is still arriving (grpc/request_windows). If the result
         is negative, the client may not start even one.
         """
         if account.in_bytes > self.limits.uploads and account.waiting_count:
             return -1  # its earlier requests have not even started, so more would only pile up
         # A result of 0 still allows one request at a time, so that uploads make progress.
-        return self.limits.uploads if self.for_gateway() == GO else 0
+        return 0 if self.has_pressure() else self.limits.uploads
 
     cdef int64_t slots(self) noexcept nogil:
         """Returns the number of unary calls that a connection may have open.
@@ -351,35 +314,50 @@ cdef class MemoryAccounts:
         Each takes one slot. Further calls wait in grpc/call_queue.
         """
         cdef int64_t memory = self.limits.client
-        if self.for_gateway() != GO:
-            memory = min(memory, self.equal_share())
+        if self.has_pressure():
+            memory = min(memory, self.room // (self.clients + 1))
         return max(memory // BYTES_PER_SLOT, <int64_t> SLOTS_MIN)
 
-    cdef int64_t stream_room(self, Account *account, Output output) noexcept nogil:
+    cdef int64_t write_room(self) noexcept nogil:
+        """Returns the size of a write to a transport, which keeps it if its client doesn't read.
+
+        An event exists once, but for 800 such watchers, writes of 256 KiB would take 200 MiB. So
+        while memory is tight, the clients divide half of what is free.
+        """
+        if not self.is_tight():
+            return STREAM_ROOM // 2
+        cdef int64_t share = (self.room - self.general_bytes()) // (2 * self.clients + 1)
+        return min(max(share, <int64_t> WRITE_BYTES_MIN), <int64_t> STREAM_ROOM // 2)
+
+    cdef int64_t stream_room(self, const Account *account) noexcept:
         """Returns the bytes that each stream of a client may queue.
 
-        After a result of 0, `take_starved` says when to retry.
+        It is reduced long before memory runs out, so that paused streams hold little.
         """
-        if self.for_output(account, output) != GO:
-            if not account.starved:
-                account.starved = True
-                self.starved.push_back(account)
-            return 0
-        if account.out_bytes > self.limits.unread_step or self.for_gateway() != GO:
+        cdef int64_t chunks = self.pools.table[<int> CHUNKS].used
+        if 4 * chunks > self.pools.table[<int> CHUNKS].capacity or self.has_pressure():
             return REDUCED_ROOM
-        return STREAM_ROOM
+        return REDUCED_ROOM if 8 * account.queued_bytes > self.limits.unread else STREAM_ROOM
 
-    cdef bint take_starved(self, bint is_timer) noexcept nogil:
+    cdef void starve(self, Account *account) noexcept:
+        """Records that other output blocks one of the client's streams. See `take_starved`."""
+        self.has_delayed_output |= account.out_bytes <= ALLOWANCE
+        if not account.starved:
+            account.starved = True
+            self.starved.push_back(account)
+
+    cdef bint take_starved(self, bint is_timer) noexcept:
         """Returns whether all streams that may queue nothing should ask again.
 
         A stream normally asks when its own output is read. But one that is blocked by other output
         (`starved`) may have none of its own, so nothing would wake it. Waking visits every stream
         of the gateway. So it waits for the timer, unless a client has read most of its output.
         """
-        cdef bint has_caught_up, is_due = False
+        cdef bint is_due = False
         for account in self.starved:
-            has_caught_up = account.out_bytes <= self.limits.unread_step
-            is_due |= is_timer or (has_caught_up and not self.above_share(account.out_bytes))
+            is_due |= is_timer or (
+                self.may_queue(account, self.limits.unread // 8) and self.may_claim(account, CHUNKS)
+            )
         if is_due:
             for account in self.starved:
                 account.starved = False
@@ -395,80 +373,70 @@ cdef class MemoryAccounts:
         # CLIENT_WORK is one client's share of a turn, in units of CPU work (shared/work).
         return account.served_turn == self.turn and account.work > CLIENT_WORK
 
-    # --- responses that wait --------------------------------------------------------------------
+    # --- large responses ------------------------------------------------------------------------
 
-    cdef bint admit_response(self, const Account *account, uint64_t size) noexcept nogil:
-        """Returns whether a response of this size, or its next part, may be queued now."""
-        if <int64_t> size <= self.limits.small or account.number == NODE_ACCOUNT:
-            return True
-        return self.for_output(account, LARGE_READ) == GO and admit_to_pool(self)
+    cdef int64_t share_of(self, int pool) noexcept:
+        """Returns the bytes of a pool above which a client makes no further reservation."""
+        return min(self.limits.client, self.pools.table[pool].capacity) // 2
 
-    cdef bint admit_whole(self, const Account *account, uint64_t size) noexcept nogil:
-        """The same for a fully buffered response, which takes all its memory at once.
-
-        `move_ceiling` alone would let slow clients fill the gateway with those. So beyond their
-        pool, a response must fit. If it doesn't, later ones wait too, until `start_whole_queue`. A
-        series of smaller ones would otherwise keep it waiting.
-        """
-        if <int64_t> size <= self.limits.small or account.number == NODE_ACCOUNT:
-            return True
-        if self.whole_bytes >= self.pools.responses and self.for_output(account, LARGE_READ) == GO:
-            self.whole_waits |= not self.can_reserve(size)
-        return not self.whole_waits and self.admit_response(account, size)
-
-    cdef bint has_spare_room(self, uint64_t size) noexcept nogil:
-        """Whether a write can reserve this much for its response without delaying anybody."""
-        if self.reservation_waits or self.for_gateway() != GO:
+    cdef bint may_claim(self, Account *account, int pool) noexcept:
+        cdef Holdings *holdings = holdings_of(account)
+        # An oversized message uses up the share, or the client would wait for itself. But a huge
+        # revision may stay unread on one stream, while the client reads its other streams.
+        has_other_streams = pool == CHUNKS and not account.copies
+        if holdings.claimed[pool + <int> OVERSIZED] and not has_other_streams:
             return False
-        return unsent_bytes(self) + self.reserved_bytes + <int64_t> size <= reservations_max(self)
+        return holdings.claimed[pool] < self.share_of(pool)
 
-    cdef bint admit_write_response(self, uint64_t size) noexcept nogil:
-        """Returns whether a write may reserve memory for a large response, and be proposed now.
-
-        That response is fully buffered on every port. So beyond the pool for responses, it must
-        fit, as in `admit_whole`. But gRPC clients that never read may keep that memory for ever. So
-        the write also passes if none has made a reservation for long enough, as in `admit_next`.
-        """
-        if self.reserved_bytes:  # a sole write always passes this check
-            self.reservation_waits |= self.reserved_bytes + <int64_t> size > reservations_max(self)
-            if self.reservation_waits:
-                return False
-        if <int64_t> size <= self.unreserved_ticks * self.pools.overdraft // OVERDRAFT_TICKS:
-            return True
-        cdef bint is_pool_used = unsent_bytes(self) + self.reserved_bytes >= self.pools.responses
-        if is_pool_used and not self.can_reserve(size):
+    cdef bint reserve_response(
+        self, Reservation *reservation, Account *account, int64_t size
+    ) except -1:
+        """Returns whether a large response may be built whole. If not, ask again in each turn."""
+        if reservation.owner == NULL and not self.may_claim(account, RESPONSES):
             return False
-        return admit_to_pool(self)
+        size = with_copies(account, size)
+        return self.pools.reserve(reservation, holdings_of(account), RESPONSES, size)
 
-    cdef bint can_reserve(self, int64_t n) noexcept nogil:
-        """Whether n more bytes fit, even if all admitted requests and their responses arrive."""
-        cdef int64_t promised = self.upload_bytes + self.reserved_bytes
-        return self.held_bytes() + promised + n <= self.pools.reservable
+    cdef bint try_reserve(
+        self, Reservation *reservation, Account *account, int pool, int64_t size
+    ) noexcept:
+        """Reserves a large response if that needs no wait. Returns whether it did."""
+        size = with_copies(account, size)
+        cdef int chosen = self.pools.pool_for(pool, size)
+        if not (self.may_claim(account, pool) and self.pools.has_spare(chosen, size)):
+            return False
+        self.pools.take(reservation, holdings_of(account), chosen, size)
+        return True
 
-    cdef void move_ceiling(self) noexcept nogil:
-        """Raises the limit for unsent responses a little if they have stalled.
+    # --- stalled clients ------------------------------------------------------------------------
 
-        Suppose that stopped clients hold all 160 MiB for unsent responses. No other client would
-        ever get a large response. So after 100 ms in which none was admitted, a temporary limit
-        (`ceiling`) is set 5 MiB above what is unsent. A client that does read can use those 5 MiB
-        again and again.
+    def awaited_memory(self) -> dict:
+        """Returns the memory that only clients can free: {holder: {number of the pool: bytes}}."""
+        cdef AccountHolder holder
+        awaited = {}
+        if self.pools.used_bytes or self.out_bytes or self.shared_bytes:
+            for holder in self.holders:
+                if sizes := holder.awaited_memory():
+                    awaited[holder] = sizes
+        return awaited
 
-        While responses flow, that limit sinks at the same pace. Otherwise short stalls would add
-        up until it limits nothing.
+    def take_contended(self) -> list:
+        """Returns the numbers of the pools for which somebody waits.
+
+        GENERAL is among them if unread output has delayed a request since the last call.
         """
-        cdef int64_t step = self.pools.overdraft
-        if self.stalled_ticks == 0:
-            self.ceiling = max(0, self.ceiling - step // STALLED_TICKS)
-        self.stalled_ticks += 1
-        if self.stalled_ticks >= STALLED_TICKS:
-            self.stalled_ticks = 0
-            self.ceiling = unsent_bytes(self) + step
+        contended = [pool for pool in range(<int> POOLS) if self.pools.waiting(pool)]
+        if self.has_delayed_output and 8 * (self.out_bytes + self.shared_bytes) >= self.room:
+            contended.append(GENERAL)
+        self.has_delayed_output = False
+        return contended
 
     # --- connections that wait ------------------------------------------------------------------
 
     def can_connect(self, int files=1) -> bool:
         """Returns whether there is room for a connection and `files` descriptors. Logs if not."""
-        if self.fixed_bytes >= self.limits.connections or self.exhausted:
+        is_used_up = self.exhausted or self.general_bytes() >= self.room
+        if is_used_up or self.fixed_bytes >= self.limits.connections:
             log.warning("new connections have to wait for memory: raise --max-all-clients-bytes")
         elif has_room_for_client(files):
             return True
@@ -498,76 +466,12 @@ cdef class MemoryAccounts:
             log.warning("the node is full; %s has the most connections, and none is idle", source)
         return False
 
-    cdef int pause(self, AccountHolder holder, resume) except -1:
-        """Queues a connection. One that was admitted already goes to the front."""
-        self.paused[holder] = resume
-        if holder.admitted:
-            self.paused.move_to_end(holder, last=False)
-        return 0
-
-    cdef object unpause(self, AccountHolder holder):
-        """Takes a connection out of the queue. Returns how to resume it, or None."""
-        return self.paused.pop(holder, None)
-
-    cdef int on_message_done(self, int64_t size) except -1:
-        self.upload_bytes -= size
-        self.progressed = True
-        return self.admit_next()
-
-    cdef bint has_nothing_to_await(self) except -1:
-        """Whether no message is admitted, and few have arrived. Waiting would then free nothing."""
-        cdef AccountHolder holder
-        if self.upload_bytes:
-            return False
-        cdef int64_t arrived = self.in_bytes
-        for holder in self.paused:
-            arrived -= holder.account.in_bytes
-        return arrived <= self.pools.tight
-
-    cdef int admit_next(self) except -1:
-        """Lets the first paused connection finish its message, if that fits.
-
-        Stalled clients may keep the memory for ever. So the message is also admitted once it has
-        waited long enough, which overdraws the memory by about 1% per second at most.
-        """
-        if not self.paused or self.overloaded:
-            return 0
-        cdef AccountHolder holder = next(iter(self.paused))
-        cdef int64_t size = holder.message_bytes
-        if not holder.admitted:
-            is_overdue = size <= self.idle_ticks * self.pools.overdraft // OVERDRAFT_TICKS
-            if not (is_overdue or self.can_reserve(size) or self.has_nothing_to_await()):
-                return 0
-            self.upload_bytes += size
-            holder.on_admitted()
-        self.idle_ticks = 0
-        self.unpause(holder)()
-        return 0
-
     def attach(self, *, measure) -> None:
         """Sets the function that measures the process, and then calls `on_measured`."""
         self.measure = measure
 
     def on_measured(self, *, bint exhausted) -> None:
         self.exhausted = exhausted
-
-    def tick(self) -> bool:
-        """Resumes paused connections and large reads, so that stalled clients can't block them.
-
-        Returns whether connections are still paused. While they are, call it every 10 ms.
-        """
-        self.move_ceiling()
-        self.unreserved_ticks += 1
-        self.idle_ticks = self.idle_ticks + 1 if self.paused and not self.overloaded else 0
-        if self.for_gateway() == GO:
-            # These are not admitted, and ask again. Otherwise each lull would admit more of them.
-            for _ in range(RESUME_MAX):
-                if self.paused:
-                    self.unpause(next(iter(self.paused)))()
-        elif not self.progressed:  # no admitted connection has finished its message
-            self.admit_next()
-        self.progressed = False
-        return bool(self.paused)
 
     # --- requests that wait ---------------------------------------------------------------------
 
@@ -590,12 +494,16 @@ cdef class MemoryAccounts:
         waiting.ref = ref[0]
         waiting.kind = kind
         waiting.body.assign(p, p + n)
+        waiting.ref.is_pooled = self.needs_pool(n)
         self.count_in(account, <int64_t> (sizeof(WaitingRequest) + n))
+        self.count_pooled(&waiting.ref, 1)
         return waiting
 
-    cdef void pop_waiting(self, Account *account, int queue) noexcept nogil:
-        cdef int64_t size = sizeof(WaitingRequest) + account.waiting[queue].front().body.size()
-        self.count_in(account, -size)
+    cdef void pop_waiting(self, Account *account, int queue) noexcept:
+        cdef WaitingRequest *waiting = &account.waiting[queue].front()
+        self.count_in(account, -<int64_t> (sizeof(WaitingRequest) + waiting.body.size()))
+        self.count_pooled(&waiting.ref, -1)
+        self.pools.release(&waiting.response)
         account.waiting[queue].pop_front()
         account.waiting_count -= 1
 
@@ -605,7 +513,6 @@ cdef class MemoryAccounts:
         Pass each of them to `put_back`.
         """
         self.turn += 1
-        self.reservation_waits = False  # a write that still waits sets it again
         taken.swap(self.waiting_accounts)
 
     cdef int put_back(self, Account *account) except -1:
@@ -617,50 +524,105 @@ cdef class MemoryAccounts:
 
     # --- requests in progress -------------------------------------------------------------------
 
-    cdef bint may_start_write(self, const Account *account, bint returns_values) noexcept nogil:
-        """Whether the client's unread output leaves room for the response to another write."""
-        if self.for_output(account, WRITE_VALUES if returns_values else SMALL) != GO:
+    cdef bint needs_pool(self, int64_t request_bytes) noexcept:
+        """Whether a request that has arrived must go on counting in the pool of requests.
+
+        Up to a quarter of the general memory takes such requests. So those that wait for the pool
+        of responses don't delay other uploads. Beyond that, uploads wait until they have ended.
+        """
+        if request_bytes <= self.limits.small:
             return False
-        # The size of the returned values is known only after the write has run, when it is too late
-        # to wait. It may depend on the client's other open writes, which no estimate from the
-        # database includes. So each such write reserves the size of the client's recent responses.
-        # The first estimate is 16 MiB, so three such writes fit into 48 MiB, and the fourth waits.
-        # A sole write always starts, or an estimate above the limit would block it for ever.
-        if not returns_values or account.expected == 0:
-            return True
-        cdef int64_t unread = unread_bytes(account, WRITE_VALUES) + account.expected
-        return unread + account.estimate <= self.unread_max[<int> WRITE_VALUES]
+        return 4 * (self.general_bytes() + request_bytes) > self.room
 
-    cdef void start_write(
-        self, RequestHandle *ref, bint returns_values, uint32_t reserved
-    ) noexcept nogil:
-        """Counts a write, and reserves memory for its response. `end_write` must follow.
+    cdef void count_pooled(self, const RequestHandle *ref, int sign) noexcept:
+        """Moves a pooled request from the general memory to its pool (1), or back (-1)."""
+        if ref.is_pooled:
+            self.write_bytes -= sign * <int64_t> ref.size
+            self.pools.add(self.pools.pool_for(REQUESTS, ref.size), sign * <int64_t> ref.size)
 
-        reserved: the bytes that `has_spare_room` or `admit_write_response` has allowed, or 0.
+    cdef bint may_start_write(self, const Account *account, bint returns_values) noexcept:
+        """Whether the client's unread output leaves room for the response to another write."""
+        if not self.may_respond(account):
+            return False
+        # A write may return a value that the client's other open writes are storing, and which no
+        # estimate includes. So a client with open puts of 1 MiB gets only 32 such writes at once.
+        cdef int64_t unforeseen = account.value_writes * account.largest_write
+        return not returns_values or unforeseen < self.share_of(RESPONSES)
+
+    cdef bint has_spare_for(self, Account *account, uint64_t size) noexcept:
+        """Whether a write can reserve this much for its response without delaying anybody."""
+        size = with_copies(account, min(size, <uint64_t> self.limits.total))
+        if self.pools.pool_for(RESPONSES, size) != RESPONSES:
+            return False
+        return self.pools.has_spare(RESPONSES, size) and self.may_claim(account, RESPONSES)
+
+    cdef void start_write(self, RequestHandle *ref, ResponseMemory memory, uint32_t size) noexcept:
+        """Counts a write, and `size` bytes for its response. `end_write` must follow.
+
+        A WORST_CASE needs `has_spare_for`. For a LARGE_RESPONSE, the caller must release the
+        reservation that it was granted.
         """
         cdef Account *account = self.of(ref)
-        ref.reserved = reserved
-        if reserved:
-            self.reserved_bytes += reserved
-            self.unreserved_ticks = 0
-        ref.expected = 0
-        if returns_values and account.number != NODE_ACCOUNT:
-            ref.expected = <uint32_t> account.estimate
-            account.expected += ref.expected
+        ref.reserved_in = memory
+        ref.reserved = size if memory == SMALL_RESPONSE else with_copies(account, size)
         account.refs += 1
-        account.write_bytes += ref.size
+        account.largest_write = max(account.largest_write if account.write_bytes else 0, ref.size)
+        self.count_write(ref, 1)
 
-    cdef void end_write(self, const RequestHandle *ref, size_t response) noexcept nogil:
+    cdef void count_write(self, const RequestHandle *ref, int sign) noexcept:
+        """Adds (1) or removes (-1) an open write.
+
+        `write_bytes` has the open writes and their small responses, less all pooled requests.
+        """
         cdef Account *account = self.of(ref)
-        cdef int64_t size = min(max(<int64_t> response, ESTIMATE_MIN), <int64_t> ESTIMATE_MAX)
-        if ref.expected:
-            account.expected -= ref.expected
-            # The estimate rises at once, but falls by only a quarter of the difference. Otherwise
-            # one small response among large ones would let a whole burst start.
-            account.estimate = max(size, account.estimate - (account.estimate - size) // 4)
-        self.reserved_bytes -= ref.reserved
-        account.write_bytes -= ref.size
-        self.unref(account)
+        cdef int64_t reserved = sign * <int64_t> ref.reserved
+        account.write_bytes += sign * <int64_t> ref.size
+        self.write_bytes += sign * <int64_t> ref.size
+        self.count_pooled(ref, sign)
+        if ref.reserved_in == NO_VALUES:
+            return
+        account.value_writes += sign
+        if ref.reserved_in == SMALL_RESPONSE:
+            account.expected += reserved
+            self.write_bytes += reserved
+            return
+        # A worst case is not the client's, or a few compare-and-swaps would use up its share.
+        cdef Holdings *owner = holdings_of(
+            self.table[NODE_ACCOUNT] if ref.reserved_in == WORST_CASE else account
+        )
+        cdef int pool = self.pools.pool_for(RESPONSES, ref.reserved)
+        owner.claimed[pool] += reserved
+        owner.granted += reserved
+        self.pools.add(pool, reserved)
+
+    cdef void end_write(self, const RequestHandle *ref) noexcept:
+        self.count_write(ref, -1)
+        self.unref(self.of(ref))
+
+    cdef bint hold_response(
+        self, Reservation *reservation, const RequestHandle *ref, int64_t size
+    ) noexcept:
+        """Finds the memory for the large response of a write, right after `end_write`.
+
+        It can't wait any more. If it exceeds its estimate, it takes whatever is free: the pool, the
+        place for an oversized message, or the general memory, which needs no reservation. Returns
+        False if none of them is.
+        """
+        cdef Account *account = self.of(ref)
+        cdef int64_t needed = with_copies(account, size)
+        cdef int pool = self.pools.pool_for(RESPONSES, ref.reserved)
+        cdef bint is_foreseen = needed <= ref.reserved + self.limits.small
+        if is_foreseen and ref.reserved_in in (LARGE_RESPONSE, WORST_CASE):
+            self.pools.take(reservation, holdings_of(account), pool, min(needed, ref.reserved))
+            return True
+        if is_foreseen:
+            return True
+        for pool in (self.pools.pool_for(RESPONSES, needed), <int> RESPONSES + <int> OVERSIZED):
+            if fits(&self.pools.table[pool], needed):
+                self.pools.take(reservation, holdings_of(account), pool, needed)
+                return True
+        is_within_limit = account.out_bytes + size <= self.limits.client
+        return is_within_limit and 4 * (self.general_bytes() + needed) <= 3 * self.room
 
 
 cdef class AccountHolder:
@@ -683,7 +645,10 @@ cdef class AccountHolder:
     @property
     def size(self) -> int:
         """All bytes that are charged to it."""
-        return self.fixed + self.account.in_bytes + self.account.out_bytes if self.account else 0
+        cdef Account *account = self.account
+        if account == NULL:
+            return 0
+        return self.fixed + account.in_bytes + account.out_bytes + account.holdings.granted
 
     @property
     def over_limit(self) -> bool:
@@ -732,10 +697,13 @@ cdef class AccountHolder:
     def count_as(self, AccountHolder connection not None) -> None:
         """Counts a call for a connection's client, which is cheaper than describing that again.
 
-        The call has a name of its own, because a proxy carries the calls of many programs.
+        The call has a name of its own, because a proxy carries the calls of many programs. Its
+        reservations count as the connection's, so it must have none yet.
         """
         if self.account == NULL or connection.account == NULL:
             return
+        self.account.payer = connection.account
+        connection.account.refs += 1
         self.account.address = connection.account.address
         self.account.author = connection.account.author
         self.account.grantor = connection.account.grantor
@@ -775,8 +743,51 @@ cdef class AccountHolder:
         self.fixed = 0
         return True
 
-    cdef void on_admitted(self) noexcept:
-        self.admitted = True
+    def watch_for_stalls(self, connection, waits_for_client=None) -> None:
+        """Lets `stalls` disconnect it.
+
+        connection: its transport, whose bytes it must add to `traffic_bytes`. Or the holder of the
+            connection that carries it.
+        waits_for_client: returns False while it is the gateway that makes no progress.
+        """
+        if isinstance(connection, AccountHolder):
+            self.connection = connection
+        else:
+            self.transport = connection
+        self.waits_for_client = waits_for_client
+
+    cdef dict awaited_memory(self):
+        """Returns the bytes that only its client can free, by the number of their pool, or None."""
+        cdef int64_t *awaited = self.account.holdings.awaited
+        cdef int pool
+        cdef bint has_any = self.account.out_bytes > ALLOWANCE
+        for pool in range(<int> POOLS):
+            has_any |= awaited[pool] != 0
+        if not has_any or (self.connection or self).transport is None:
+            return None
+        if self.waits_for_client is not None and not self.waits_for_client():
+            return None
+        sizes = {pool: awaited[pool] for pool in range(<int> POOLS) if awaited[pool]}
+        if self.account.out_bytes > ALLOWANCE:
+            sizes[GENERAL] = self.account.out_bytes
+        return sizes
+
+    def reserve(self, int pool, int64_t size, resume) -> PoolMemory:
+        """Asks a pool for `size` bytes. Unless they are granted at once, `resume()` follows."""
+        cdef PoolMemory memory = PoolMemory(self)
+        if self.account != NULL:
+            owner = holdings_of(self.account)
+            self.accounts.pools.reserve(&memory.reservation, owner, pool, size, resume)
+        return memory
+
+    def take(self, int pool, int64_t size) -> PoolMemory:
+        """Takes over `size` bytes from a reservation that has just been released."""
+        cdef PoolMemory memory = PoolMemory(self)
+        cdef Pools pools = self.accounts.pools
+        if self.account != NULL:
+            owner = holdings_of(self.account)
+            pools.take(&memory.reservation, owner, pools.pool_for(pool, size), size)
+        return memory
 
     cpdef void add(self, int64_t n) noexcept:
         """Charges n more bytes, or refunds them if n is negative."""
@@ -785,52 +796,48 @@ cdef class AccountHolder:
             self.accounts.count_in(self.account, n)
 
     cpdef void add_unsent(self, int64_t n) noexcept:
-        """Like `add`, for output. Large responses of all clients wait until that is sent."""
+        """Like `add`, for output."""
         if self.account != NULL:
-            self.add(n)
             self.unsent += n
-            self.accounts.count_unsent(n)
+            self.accounts.count_out(self.account, n)
 
     cpdef void set_buffered(self, int64_t n) noexcept:
-        """Replaces the estimate of the bytes that a library buffers for it."""
+        """Replaces the charge for the output that its transport holds."""
         self.add_unsent(n - self.buffered)
         self.buffered = n
-
-    cpdef bint wait_if_congested(self, resume, int64_t size=UNKNOWN_MESSAGE_BYTES) except -1:
-        """Returns whether the rest of a message of `size` bytes must wait. `resume()` then follows.
-
-        If 1,000 connections each sent half of a large put, they would fill the memory, and no put
-        could run. So under memory pressure they queue up. An admitted connection may finish its
-        message, and `message_done` then admits the next.
-        """
-        cdef MemoryAccounts accounts = self.accounts
-        # A connection that has its turn goes on during congestion, and stops only for an overload.
-        cdef bint blocked = accounts.overloaded if self.admitted else accounts.for_gateway() != GO
-        if self.account == NULL or not blocked:
-            accounts.unpause(self)
-            return False
-        if not self.admitted:
-            self.message_bytes = size
-        accounts.pause(self, resume)
-        return True
-
-    cpdef int message_done(self) except -1:
-        """Passes its turn on to the next connection that waits."""
-        if self.admitted:
-            self.admitted = False
-            self.accounts.on_message_done(self.message_bytes)
-        return 0
 
     cpdef int close(self) except -1:
         """Refunds its charges. Further calls do nothing."""
         if self.account == NULL:
             return 0
-        resume = self.accounts.unpause(self)
+        while self.memories:
+            self.memories.pop().release()
         self.add_unsent(-self.unsent)
         self.add(-self.added)
         self.accounts.remove_holder(self)
         self.account = NULL
-        self.evict = self.end_if_idle = None
-        if resume is not None:
-            resume()
-        return self.message_done()
+        self.evict = self.end_if_idle = self.waits_for_client = self.transport = None
+        return 0
+
+
+cdef class PoolMemory:
+    """A reservation for Python code. It ends with `release`, or when its holder is closed."""
+
+    def __cinit__(self, AccountHolder holder not None):
+        self.holder = holder
+        if holder.memories is None:
+            holder.memories = set()
+        holder.memories.add(self)
+
+    @property
+    def is_granted(self) -> bool:
+        return self.holder.accounts.pools.is_granted(&self.reservation)
+
+    def set_awaited(self, bint is_awaited) -> None:
+        """Records whether only the client can free it now, by reading or sending."""
+        if self.is_granted:
+            self.holder.accounts.pools.set_awaited(&self.reservation, is_awaited)
+
+    def release(self) -> None:
+        self.holder.accounts.pools.release(&self.reservation)
+        self.holder.memories.discard(self)

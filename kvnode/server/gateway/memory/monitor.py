@@ -109,14 +109,11 @@ class MemoryMonitor:
         self.used_at_collect = min(self.used_at_collect, self.used)
         accounts = self.accounts
         accounts.on_measured(exhausted=self.used > self.budget.evict_at)
-        charged = accounts.in_bytes + accounts.out_bytes + accounts.shared_bytes
-        if charged > self.budget.busy or accounts.overloaded or accounts.exhausted:
+        if accounts.charged_bytes > self.budget.busy or accounts.overloaded or accounts.exhausted:
             self.stay_busy()
 
     def tick(self) -> None:
-        """Resume the clients that wait, return free memory, or evict clients."""
-        if self.accounts.tick():
-            self.stay_busy()
+        """Let waiting requests try again, return free memory, or evict clients."""
         if self.accounts.has_waiting_requests:
             self.request_turn()
         self.measure()
@@ -131,7 +128,7 @@ class MemoryMonitor:
 
     def uncharged_bytes(self) -> int:
         """Return the memory that no client is charged for. It includes malloc's free memory."""
-        return self.used - self.accounts.in_bytes - self.accounts.out_bytes
+        return self.used - self.accounts.charged_bytes
 
     def maybe_collect(self) -> None:
         """Collect if the process has grown, or if its uncharged memory has grown and stays.

@@ -12,6 +12,7 @@ from kvnode.net.zeromq.zmq_functions cimport Zmq, zmq_msg
 from kvnode.server.gateway.admission.request_reports cimport RequestReports
 from kvnode.server.gateway.context.request_handle cimport RequestHandle
 from kvnode.server.gateway.memory.accounts cimport Account, AccountHolder
+from kvnode.server.gateway.memory.pools cimport Reservation
 from kvnode.server.gateway.native.native_sockets cimport NativeSocket, NativeSockets
 from kvnode.server.gateway.responses.responses cimport ResponseWriter
 
@@ -19,6 +20,11 @@ cdef enum ConnectionPhase:
     UNUSED = 0  # in NativeConnections.unused
     AWAITING_HELLO = 1  # no HELLO has been accepted yet
     ACCEPTED = 2
+
+# The reservation for a large response, which lasts until libzmq has passed that on.
+cdef struct CoveredResponse:
+    Reservation reservation
+    int64_t end  # its end, counted in all bytes that are sent to the client
 
 cdef cppclass ClientConnection:
     uint32_t number
@@ -28,10 +34,9 @@ cdef cppclass ClientConnection:
     bint blocked  # the socket did not accept its responses; each turn retries
     bint active  # in NativeConnections.active
     Account *account
-    int64_t charged  # response bytes charged to the account
-    int64_t whole_bytes  # the part of those that libzmq has not taken yet
-    int64_t largest  # the largest response since nothing was left to send
-    int64_t excess  # the part of `charged` that small calls ignore
+    int64_t charged  # the unsent response bytes that `covered` leaves to the account
+    linked_list[CoveredResponse] covered
+    int64_t covered_bytes  # their sizes
     uint32_t user
     uint64_t session  # of its HELLO; 0 if it has none
     uint64_t inflight  # bytes of unanswered requests
@@ -92,7 +97,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef ClientConnection *find(self, uint32_t number, uint32_t reuse_count) noexcept
     cdef int64_t queued_bytes(self, ClientConnection *conn) noexcept
     cdef bint charge(self, ClientConnection *conn) noexcept
-    cdef void set_charge(self, ClientConnection *conn, int64_t whole, int64_t queued) noexcept
+    cdef void set_charge(self, ClientConnection *conn, int64_t unsent) noexcept
     cdef uint8_t *add_response(
         self, ClientConnection *conn, uint32_t id, Code code, int state, size_t n
     ) except NULL

@@ -13,8 +13,9 @@ socket (`native_sockets`) stays open, and the client's next message starts a new
 Invariants:
   1. A connection whose unanswered requests have more bytes than its credit is closed.
   2. A RequestHandle holds the connection's number and reuse count, and the client's request id.
-  3. Unread responses are charged to the client's account, where further requests then wait. A
-     client with too many waiting requests is disconnected.
+  3. A large response keeps its reservation until it has left libzmq. Other unread responses are
+     charged to the client's account, where further requests then wait. A client with too many
+     waiting requests is disconnected.
   4. A routing id is never reused, and no client can choose one (net/zeromq/router). So a login
      belongs to one TCP connection.
   5. No message exceeds PIECE_BYTES and a header. libzmq delivers only whole messages, so a client
@@ -27,7 +28,7 @@ from functools import partial
 
 from libc.errno cimport EAGAIN, EINTR, ENOMEM
 from libc.stdint cimport uintptr_t
-from libc.string cimport memcpy, memmove
+from libc.string cimport memcpy, memmove, memset
 from libcpp.algorithm cimport swap
 
 from kvnode._core.bytes.buf cimport (
@@ -77,9 +78,11 @@ cdef enum:
     CHARGE_BYTES = 16384  # a larger batch is charged before the end of the turn
     COUNTED_BYTES = 4096  # less output in libzmq is not charged, which saves a turn to refund it
     OUT_KEEP_BYTES = 65536
-    STREAMS_BYTES = 1048576  # a connection's streams pause above this much unsent output
-    QUEUED_MAX = 1572864  # bytes in libzmq per connection
-    BLOCKING_MS = 10000  # replaces SILENT_MS for unread responses, while others need their memory
+    # These two are multiples of the accounts' `write_room`, which is usually 256 KiB.
+    STREAMS_WRITES = 4  # a connection's streams pause above this much unsent output
+    QUEUED_WRITES = 6  # in libzmq per connection
+    ORPHANED_BYTES_MAX = 1048576  # that may stay in libzmq after a connection has ended
+    REFUSED_PART = 4  # refusals can't wait, so a client may leave this many times its limit unread
     FAULTS_MAX = 100  # a client is disconnected after this many errors
     IDENT_BYTES = 5  # a zero byte and the routing id
     KINDS = 256
@@ -184,6 +187,8 @@ cdef class NativeConnections(ResponseWriter):
         conn.blocked = False
         holder = AccountHolder(self.accounts, partial(self.evict, conn.number))
         holder.set_peer(socket.peer, author_of(socket.peer))
+        holder.watch_for_stalls(socket.holder)
+        socket.attach_requests(holder)
         self.holder_of[conn.number] = holder
         self.socket_of[conn.number] = socket
         conn.account = holder.account
@@ -217,18 +222,33 @@ cdef class NativeConnections(ResponseWriter):
     cdef bint charge(self, ClientConnection *conn) noexcept:
         """Charges the unsent responses to the account. Returns whether libzmq holds any."""
         cdef int64_t queued = self.queued_bytes(conn)
-        if conn.charged or queued or conn.out.n or conn.long_bytes:
-            self.set_charge(conn, conn.out.n + conn.long_bytes, queued)
+        cdef int64_t unsent = conn.out.n + conn.long_bytes + queued
+        if unsent or conn.charged or conn.covered_bytes:
+            self.set_charge(conn, unsent)
         return queued > 0
 
-    cdef void set_charge(self, ClientConnection *conn, int64_t whole, int64_t queued) noexcept:
-        # As over gRPC, one huge response must not get the client's small calls refused.
-        conn.largest = min(conn.largest, whole)
-        cdef int64_t excess = self.accounts.excess_of(conn.largest)
-        conn.account.unary_excess += excess - conn.excess
-        self.accounts.count_whole(whole - conn.whole_bytes)
-        self.accounts.count_out(conn.account, whole + queued - conn.charged)
-        conn.excess, conn.whole_bytes, conn.charged = excess, whole, whole + queued
+    cdef void set_charge(self, ClientConnection *conn, int64_t unsent) noexcept:
+        """Frees the reservations of the responses that have left, and charges what none covers."""
+        cdef int64_t sent = (<NativeSocket> self.socket_of[conn.number]).output.message_bytes
+        while not conn.covered.empty() and (unsent == 0 or conn.covered.front().end <= sent):
+            conn.covered_bytes -= conn.covered.front().reservation.size
+            self.accounts.pools.release(&conn.covered.front().reservation)
+            conn.covered.pop_front()
+        cdef int64_t uncovered = max(unsent - conn.covered_bytes, 0)
+        self.accounts.count_out(conn.account, uncovered - conn.charged)
+        conn.charged = uncovered
+
+    cdef int cover(self, const RequestHandle *ref, Reservation *reservation) except -1:
+        cdef ClientConnection *conn = self.find(ref.conn, ref.reuse_count)
+        if conn == NULL or reservation.owner == NULL:
+            return ResponseWriter.cover(self, ref, reservation)
+        cdef int64_t start = (<NativeSocket> self.socket_of[conn.number]).sent_bytes
+        start += conn.long_bytes - conn.long_sent + conn.out.n
+        self.accounts.pools.set_awaited(reservation, True)
+        conn.covered.push_back(CoveredResponse(reservation[0], start + reservation.size))
+        conn.covered_bytes += reservation.size
+        memset(reservation, 0, sizeof(Reservation))
+        return 0
 
     cdef uint8_t *add_response(
         self, ClientConnection *conn, uint32_t id, Code code, int state, size_t n
@@ -256,6 +276,7 @@ cdef class NativeConnections(ResponseWriter):
         if code != CODE_OK:
             refusals.report_if_limit(code)
             self.accounts.load.count_error(&conn.account.client, conn.user)
+        self.accounts.use_turn_budget(conn.account, n)
         return self.accounts.load.count_response(&conn.account.client, conn.user, kind, n)
 
     cdef int respond(
@@ -273,9 +294,8 @@ cdef class NativeConnections(ResponseWriter):
         self.count_response(conn, ref.kind, code, n)
         conn.inflight -= ref.size
         if conn.out.n >= CHARGE_BYTES:
-            conn.largest = max(conn.largest, <int64_t> n)
             self.charge(conn)
-            if <int64_t> conn.out.n - conn.largest > self.accounts.limits.native_buffer:
+            if conn.charged > REFUSED_PART * self.accounts.limits.client:
                 self.disconnect_for(conn, refusals.NO_MEMORY)
         return 0
 
@@ -291,7 +311,6 @@ cdef class NativeConnections(ResponseWriter):
         memmove(body.p + batch.n, body.p, n)
         memcpy(body.p, batch.p, batch.n)
         swap(batch[0], body[0])
-        conn.largest = max(conn.largest, <int64_t> n)
         self.close_response(ref, CODE_OK)
         self.queue_long(conn)
         return 0
@@ -299,7 +318,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef int64_t stream_space(self, ClientConnection *conn) noexcept:
         """Returns the bytes that the connection's streams may send now. If <= 0, they must wait."""
         cdef int64_t unsent = conn.out.n + conn.long_bytes - conn.long_sent
-        return STREAMS_BYTES - unsent - self.queued_bytes(conn)
+        return STREAMS_WRITES * self.accounts.write_room() - unsent - self.queued_bytes(conn)
 
     def respond_to_request(
         self,
@@ -379,6 +398,9 @@ cdef class NativeConnections(ResponseWriter):
                 account = conn.account
                 if conn.blocked or account.starved or account.waiting_count or account.read_bytes:
                     retry = True
+                elif conn.covered_bytes:  # other clients may be waiting for it
+                    socket = <NativeSocket> self.socket_of[conn.number]
+                    socket.request_turn_on_output()
         return retry
 
     cdef bint send_frame(self, zmq_msg *message, int flags) noexcept:
@@ -421,7 +443,7 @@ cdef class NativeConnections(ResponseWriter):
         self, ClientConnection *conn, int op, uint32_t count, const uint8_t *p, size_t n
     ) noexcept:
         """Sends responses. Returns False if a later turn must retry, or if the client is gone."""
-        if self.queued_bytes(conn) > QUEUED_MAX:
+        if self.queued_bytes(conn) > QUEUED_WRITES * self.accounts.write_room():
             return False
         cdef int error = self.send_message(conn, op, count, p, n)
         if error == 0:
@@ -563,15 +585,14 @@ cdef class NativeConnections(ResponseWriter):
         if conn.streams:
             conn.streams = 0
             self.ended.push_back(key_of(conn))  # NativeStreams.flush ends them
-        self.set_charge(conn, whole=0, queued=0)
+        self.set_charge(conn, unsent=0)
         cdef AccountHolder holder = self.holder_of[conn.number]
         if holder.added:  # Python may still handle some of its requests
             self.add_event(("closed", conn.number, conn.reuse_count))
         cdef NativeSocket socket = self.socket_of[conn.number]
         socket.count_pieces(0, 0)
-        socket.holder.message_done()
         socket.charge_output(self.queued_bytes(conn))
-        if self.queued_bytes(conn) > STREAMS_BYTES:
+        if self.queued_bytes(conn) > ORPHANED_BYTES_MAX:
             socket.end_for(refusals.NOT_READING)
         holder.close()
 
@@ -619,17 +640,16 @@ cdef class NativeConnections(ResponseWriter):
         too long. Returns how many."""
         cdef size_t before = self.by_routing_id.size()
         cdef uint64_t timeout_us
-        cdef bint others_wait = self.accounts.whole_waits and self.accounts.read_bytes > 0
-        cdef uint64_t blocked_ms_max = <int> BLOCKING_MS if others_wait else <int> SILENT_MS
         for conn in self.conns:
             if not in_use(conn):
                 continue
             timeout_us = 1000 * (SILENT_MS if conn.phase == ACCEPTED else HELLO_MS)
-            if (<NativeSocket> self.socket_of[conn.number]).has_waiting_input():
-                conn.seen_us = now_us  # it is not silent
-            if conn.blocked and now_us > conn.blocked_us + 1000 * blocked_ms_max:
+            has_input = (<NativeSocket> self.socket_of[conn.number]).has_waiting_input()
+            if has_input or conn.inflight or conn.long_bytes:
+                conn.seen_us = now_us  # it waits for the gateway, so its silence doesn't count
+            if conn.blocked and now_us > conn.blocked_us + 1000 * SILENT_MS:
                 self.disconnect_for(conn, refusals.NOT_READING)
-            elif not conn.inflight and now_us > conn.seen_us + timeout_us:
+            elif now_us > conn.seen_us + timeout_us:
                 # Without the error, a client that only reads a stream would never notice.
                 if conn.phase == ACCEPTED:
                     self.drop_with_error(conn, CODE_TIMEOUT, b"silent for too long")

@@ -325,6 +325,7 @@ cdef class NativeRequests:
         """Handles a message. Returns the items that are left when the work reaches `until`."""
         cdef ClientConnection *conn = self.conns.conn_of(socket)
         conn.seen_us = self.conns.now_us
+        conn.account.input_delay = socket.delay
         try:
             return self.on_message(conn, p, n, until)
         except Exception as error:
@@ -332,8 +333,6 @@ cdef class NativeRequests:
             return None
         finally:
             count_work(WORK_MESSAGE + n // BYTES_PER_WORK)
-            if socket.holder.admitted and not socket.missing_bytes:
-                socket.holder.message_done()  # the next large message gets its turn
 
     cdef RemainingItems resume(self, RemainingItems rest, uint64_t until):
         """The same for the rest of a message, which ends with its connection."""
@@ -645,6 +644,10 @@ cdef class NativeRequests:
     ) except -1:
         if item.size > self.max_request_bytes:
             return self.refuse(&ref, p, CODE_REQUEST_TOO_LARGE)
+        # It may change users or members. The write scheduler checks the key-value requests.
+        is_overdue = conn.account.input_delay > self.conns.sockets.delay_max
+        if is_overdue and item.kind != KIND_LEASE_KEEP_ALIVE:
+            return self.refuse(&ref, p, CODE_TIMEOUT)
         if self.conns.accounts.for_request(conn.account) == REFUSE:
             self.conns.disconnect_for(conn, NO_MEMORY)
             return 0

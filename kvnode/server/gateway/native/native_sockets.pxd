@@ -4,6 +4,7 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode.server.gateway.memory.accounts cimport AccountHolder, MemoryAccounts
+from kvnode.server.gateway.memory.pools cimport Reservation
 from kvnode.server.gateway.native.zmtp cimport ClientFrames, Frame, RouterFrames
 
 cdef enum SocketState:
@@ -19,7 +20,14 @@ cdef enum InputWait:
     FOR_HANDSHAKE  # for the state OPEN, or for libzmq's answer to the last command
     FOR_FLOOD_SHARE  # it sends ZMTP heartbeats too fast
     FOR_GATEWAY  # it is over its receive limit
-    FOR_MEMORY  # for its turn to finish a large frame, or a message in pieces
+    FOR_MEMORY  # for the rest of a frame, or of a message in pieces
+
+# What a socket's reservation in the pool of requests is for.
+cdef enum UploadPhase:
+    NO_UPLOAD
+    FRAME_ARRIVING
+    PIECES_ARRIVING
+    ARRIVED  # the message has not been handled yet
 
 
 cdef class NativeSocket:
@@ -57,6 +65,14 @@ cdef class NativeSocket:
     cdef int64_t unhandled_bytes
     cdef int64_t joined_bytes  # of the message that arrives in pieces
     cdef int64_t missing_bytes  # of that message, or 0 unless it is large
+    cdef int64_t begun_bytes  # the size of the small frame that is arriving, or 0
+    cdef Reservation upload
+    cdef UploadPhase upload_phase
+    cdef AccountHolder requests  # is charged for the requests of its connection, or None
+    cdef uint64_t waiting_since_ns  # for memory
+    cdef double delay  # seconds for which its input has waited for memory (invariant 5)
+    cdef int delay_sweeps  # since the end of that wait
+    cdef bint wants_output_turn  # libzmq's next output may free a reservation
 
     cdef RouterFrames output
     cdef int64_t sent_bytes  # of all messages that the ROUTER has taken for it
@@ -65,7 +81,11 @@ cdef class NativeSocket:
     cdef InputWait pass_frames(self) except *
     cdef void count_passed(self, Frame frame) noexcept
     cdef bint is_ahead(self) except -1
-    cdef bint wait_for_turn(self, int64_t size) except -1
+    cdef InputWait begin_frame(self, int64_t size) except *
+    cdef InputWait reserve(self, UploadPhase phase, int64_t size) except *
+    cdef void end_upload(self) noexcept
+    cdef int time_wait(self, InputWait wait) except -1
+    cdef bint is_empty(self) except -1
     cdef bint may_pass_heartbeat(self) noexcept
     cdef int pass_flood(self, int64_t heartbeats) except -1
     cdef int recount(self) except -1
@@ -92,6 +112,10 @@ cdef class NativeSocket:
         return self.sent_bytes - self.output.message_bytes
     cdef inline void count_sent(self, size_t size) noexcept:
         self.sent_bytes += size
+    cdef inline void attach_requests(self, AccountHolder holder) noexcept:
+        self.requests = holder
+    cdef inline void request_turn_on_output(self) noexcept:
+        self.wants_output_turn = True
     cdef inline void count_fault(self) noexcept:
         self.faults += 1
     cdef inline void call_when_closed(self, callback) noexcept:
@@ -102,6 +126,7 @@ cdef class NativeSockets:
     cdef MemoryAccounts accounts
     cdef object loop, request_turn
     cdef bint encrypted
+    cdef double delay_max  # in seconds; a write that has waited longer is refused
     cdef bytearray buffer  # all connections read into this
     cdef object short_buffer  # its first bytes
     cdef dict by_name  # all NativeSockets

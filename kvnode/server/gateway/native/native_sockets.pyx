@@ -18,9 +18,11 @@ Invariants:
      message of the descriptor's previous owner is left by then.
   3. A ZMTP heartbeat may have a time to live, after which libzmq closes the connection unless a
      frame has followed. So the frame after a heartbeat does not wait, unless it belongs to a flood
-     of heartbeats, or is large and arrives under memory pressure.
+     of heartbeats, or waits for memory.
   4. libzmq's output is not read while the client doesn't read. Responses then wait in libzmq, where
      `native_connections` limits them.
+  5. While a message waits for memory, so does all that the client has sent after it. So all input
+     counts as having waited as long (`delay`), until the connection has been read empty.
 
 This module does no I/O itself. `connector` creates the transports.
 """
@@ -29,12 +31,15 @@ from collections import deque
 from itertools import islice
 
 from cpython.bytearray cimport PyByteArray_Resize
+from libc.math cimport INFINITY
 from libc.stdint cimport INT64_MAX, uint8_t
 from libc.string cimport memcpy
 
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode.net.native_messages cimport CREDIT_BYTES, HEADER_BYTES, HELLO_MS, PIECE_BYTES
 from kvnode.net.sockets cimport getpeername, sockaddr, socklen_t
+from kvnode.server.gateway.memory.accounts cimport ALLOWANCE, holdings_of
+from kvnode.server.gateway.memory.pools cimport REQUESTS
 from kvnode.server.gateway.native.zmtp cimport HANDSHAKE, HEARTBEAT, MESSAGE, may_be_heartbeat
 
 from kvnode._core.shared.connection_errors import log
@@ -47,6 +52,7 @@ cdef enum:
     SHORT_READ_BYTES = 4096  # under memory pressure, and before a HELLO has been accepted
     AHEAD_BYTES = 1048576
     AHEAD_FRAMES = 256
+    PIECE_HEADERS_BYTES = 128  # at most, of ZMTP, CURVE and the native protocol
 
     # What libzmq 4.3.5 allocates. An undelivered frame keeps its whole read buffer alive.
     FRAME_BYTES = 64
@@ -64,15 +70,13 @@ cdef enum:
     UNANSWERED_MAX = 1024
 
     HELLO_SWEEPS = HELLO_MS // 1000  # counts timeout checks, so a frozen gateway ends nobody
+    DELAY_SECONDS_MIN = 1  # shorter waits for memory only slow a transfer down, like a slow link
+    DELAY_SWEEPS_MAX = 10  # a client that never pauses must get its writes through again
+    DELAYS_MAX = 3  # times `delay_max`; then the connection is closed
     SOCKET_ADDRESS_BYTES = 110
     FAMILY_BYTES = 2
 
 cdef double FLOOD_SECONDS = 0.001
-
-
-cdef inline bint is_tight(MemoryAccounts accounts) noexcept:
-    """Unlike `for_gateway`, this ignores an overload, in which messages are still read."""
-    return accounts.exhausted or accounts.held_bytes() > accounts.pools.tight
 
 
 cdef class NativeSocket:
@@ -99,12 +103,13 @@ cdef class NativeSocket:
 
     def connection_made(self, transport) -> None:
         self.client = transport
+        self.holder.watch_for_stalls(transport, self.is_read)
         transport.set_write_buffer_limits(high=0, low=0)
         if self.state == CLOSING:
             transport.abort()
 
     def get_buffer(self, size_hint):
-        cdef bint is_short = is_tight(self.table.accounts) and not self.holder.admitted
+        cdef bint is_short = self.table.accounts.is_tight() and not self.upload.is_awaited
         if is_short or self.allowance != INT64_MAX:
             return self.table.short_buffer
         return self.table.buffer
@@ -114,6 +119,7 @@ cdef class NativeSocket:
             # The Unix socket's transport may still refer to the old buffer, so it must not change.
             self.unread = self.unread[self.unread_at :]
             self.unread_at = 0
+        self.holder.traffic_bytes += n
         cdef size_t at = len(self.unread)
         PyByteArray_Resize(self.unread, at + n)
         memcpy(<char *> self.unread + at, <char *> self.table.buffer, n)
@@ -134,6 +140,10 @@ cdef class NativeSocket:
 
     def connection_lost(self, error) -> None:
         self.close()
+
+    def is_read(self) -> bool:
+        """Whether the gateway takes the client's input as fast as it arrives."""
+        return self.wait != FOR_GATEWAY
 
     # --- input ------------------------------------------------------------------------------------
 
@@ -159,8 +169,9 @@ cdef class NativeSocket:
             self.table.queue_flood(self)
         if wait == self.wait:
             return
-        if self.wait == FOR_MEMORY:
-            self.table.accounts.unpause(self.holder)  # it may no longer need a turn
+        self.time_wait(wait)
+        if self.state >= CLOSING:
+            return
         self.wait = wait
         if self.is_waiting():
             self.table.waiting.add(self)
@@ -175,23 +186,24 @@ cdef class NativeSocket:
         """Moves `unread_at` past the frames that may be passed on. Errors: DecodeError."""
         cdef const uint8_t *p = <const uint8_t *> <char *> self.unread
         cdef size_t n = len(self.unread)
-        cdef MemoryAccounts accounts = self.table.accounts
         cdef Frame frame
+        cdef InputWait wait
+        cdef int64_t size
         while self.unread_at < n:
             if self.state == OPENING or self.output.commands < self.input.commands:
                 return FOR_HANDSHAKE
             if self.is_ahead():
                 return FOR_GATEWAY
             if self.missing_bytes and not self.is_after_heartbeat:  # invariant 3
-                if self.wait_for_turn(self.missing_bytes):
-                    return FOR_MEMORY
+                size = self.joined_bytes + self.missing_bytes + PIECE_HEADERS_BYTES
+                wait = self.reserve(PIECES_ARRIVING, size)
+                if wait != NOT_WAITING:
+                    return wait
             frame = self.input.check(p + self.unread_at, n - self.unread_at)
             if frame.kind == MESSAGE and <int64_t> frame.content > self.allowance:
                 raise DecodeError("it sent too much before its HELLO was accepted")
             if frame.size > n - self.unread_at:
-                if <int64_t> frame.size > accounts.limits.small and self.wait_for_turn(frame.size):
-                    return FOR_MEMORY
-                break
+                return self.begin_frame(frame.size)
             if frame.kind == HEARTBEAT and self.heartbeats >= UNANSWERED_MAX:
                 raise DecodeError("it sends ZeroMQ heartbeats, but doesn't read their answers")
             if frame.kind == HEARTBEAT and not self.may_pass_heartbeat():
@@ -202,6 +214,9 @@ cdef class NativeSocket:
     cdef void count_passed(self, Frame frame) noexcept:
         self.input.advance(frame)
         self.unread_at += frame.size
+        self.begun_bytes = 0
+        if self.upload_phase == FRAME_ARRIVING:
+            self.end_upload()
         self.is_after_heartbeat = frame.kind == HEARTBEAT
         if frame.kind == MESSAGE:
             self.frames += 1
@@ -216,23 +231,81 @@ cdef class NativeSocket:
     cdef bint is_ahead(self) except -1:
         """Returns whether the client is over its receive limit.
 
-        Under memory pressure, that limit is one message. The pieces of an admitted message count as
-        one.
+        While memory is tight, that limit is one message. The pieces of a reserved message count as
+        one. While it is crowded, the client's waiting requests count too.
         """
+        cdef MemoryAccounts accounts = self.table.accounts
         cdef int64_t size = self.frame_bytes + self.unhandled_bytes
         cdef int64_t frames = self.frames + len(self.unhandled)
-        if frames == 0 or self.is_after_heartbeat:  # invariant 3
+        if self.is_after_heartbeat:  # invariant 3
             return False
         if frames >= AHEAD_FRAMES or size >= AHEAD_BYTES:
             return True
-        cdef bint has_turn = self.holder.admitted and size < self.missing_bytes
-        return is_tight(self.table.accounts) and not has_turn
-
-    cdef bint wait_for_turn(self, int64_t size) except -1:
-        """Large messages take turns under memory pressure, in one queue with those of gRPC."""
-        if not is_tight(self.table.accounts):
+        if not accounts.is_tight() or (self.upload.is_awaited and size < self.missing_bytes):
             return False
-        return self.holder.wait_if_congested(self.pass_later, size)
+        if frames or self.requests is None or self.requests.account == NULL:
+            return frames != 0
+        has_many = self.requests.account.waiting_count and self.requests.size > ALLOWANCE
+        return has_many and accounts.is_crowded() and not self.upload.is_awaited
+
+    cdef InputWait begin_frame(self, int64_t size) except *:
+        """Decides whether the rest of an incomplete frame of `size` bytes is read."""
+        cdef MemoryAccounts accounts = self.table.accounts
+        if self.begun_bytes or (self.upload.is_awaited and size <= self.upload.size):
+            return NOT_WAITING
+        if size > accounts.limits.small:
+            return self.reserve(FRAME_ARRIVING, size)
+        if size > SHORT_READ_BYTES and accounts.is_crowded():
+            return FOR_MEMORY
+        self.begun_bytes = size  # all of it is charged now, so that it can be finished
+        return NOT_WAITING
+
+    cdef InputWait reserve(self, UploadPhase phase, int64_t size) except *:
+        """Reserves the memory for a large message, in one queue with those of the other ports."""
+        pools = self.table.accounts.pools
+        if self.upload_phase == ARRIVED:
+            return FOR_GATEWAY
+        if self.upload_phase == PIECES_ARRIVING and size > self.upload.size:
+            raise DecodeError("it sent a frame that is larger than the message in its pieces")
+        if self.upload_phase == NO_UPLOAD:
+            self.upload_phase = phase
+        owner = holdings_of(self.holder.account)
+        if not self.upload.is_awaited:
+            if not pools.reserve(&self.upload, owner, REQUESTS, size, self.pass_later):
+                return FOR_MEMORY
+            pools.set_awaited(&self.upload, True)
+        return NOT_WAITING
+
+    cdef void end_upload(self) noexcept:
+        """Keeps the memory of a message that has arrived, until `on_router_empty` frees it."""
+        if self.upload.is_awaited:
+            self.table.accounts.pools.set_awaited(&self.upload, False)
+            self.upload_phase = ARRIVED
+            self.pass_later()
+        else:
+            self.table.accounts.pools.release(&self.upload)
+            self.upload_phase = NO_UPLOAD
+
+    cdef int time_wait(self, InputWait wait) except -1:
+        """Keeps invariant 5 while the socket changes from `self.wait` to `wait`."""
+        cdef double seconds
+        if wait == FOR_MEMORY and self.delay > DELAYS_MAX * self.table.delay_max:
+            # Its writes have long waited only to be refused, and so will those that it sends again.
+            # On a new connection, it sends only what its callers still want.
+            return self.end_for("its requests have waited too long for memory")
+        if wait == FOR_MEMORY:
+            self.waiting_since_ns = meter_now_ns()
+        elif self.wait == FOR_MEMORY:
+            seconds = (meter_now_ns() - self.waiting_since_ns) * 1e-9
+            if seconds >= DELAY_SECONDS_MIN:
+                self.delay += seconds
+                self.delay_sweeps = 0
+        return 0
+
+    cdef bint is_empty(self) except -1:
+        """Returns whether all input that has reached the gateway has been handled."""
+        has_input = self.unread or self.frames or self.unhandled or self.joined_bytes
+        return self.wait == NOT_WAITING and not has_input
 
     cdef bint may_pass_heartbeat(self) noexcept:
         """Takes a heartbeat from the client's own rate, or from its share of a flood."""
@@ -262,7 +335,7 @@ cdef class NativeSocket:
         """Charges the client for its input, wherever that is, and for `orphaned_bytes`."""
         self.buffers = min(self.buffers, self.frames)
         cdef int64_t size = (
-            len(self.unread)
+            max(len(self.unread), self.begun_bytes)
             + METADATA_FACTOR * self.metadata_bytes
             + self.frame_bytes
             + FRAME_BYTES * (self.frames + len(self.unhandled))
@@ -271,6 +344,8 @@ cdef class NativeSocket:
             + self.joined_bytes
             + self.orphaned_bytes
         )
+        if self.upload.is_awaited or self.upload_phase == ARRIVED:
+            size = max(size - self.upload.size, 0)
         self.holder.add(size - self.charged)
         self.charged = size
         return 0
@@ -303,11 +378,13 @@ cdef class NativeSocket:
         """Charges the part that has been joined of a message of `size` bytes."""
         self.joined_bytes = joined_bytes
         self.missing_bytes = size - joined_bytes if size > self.table.accounts.limits.small else 0
+        if self.upload_phase == PIECES_ARRIVING and not self.missing_bytes:
+            self.end_upload()
         return self.recount()
 
     cdef int on_handled(self) except -1:
         """Lets a client that waits try again."""
-        if self.is_waiting():
+        if self.is_waiting() or self.upload_phase == ARRIVED:
             self.table.due[self] = None
         return self.recount()
 
@@ -335,7 +412,11 @@ cdef class NativeSocket:
             return 0
         cdef int64_t pongs = self.output.pongs
         self.output.scan(data)
+        self.holder.traffic_bytes += len(data)
         self.client.write(data)
+        if self.wants_output_turn:
+            self.wants_output_turn = False
+            self.table.request_turn()
         if self.orphaned_bytes:
             self.charge_output(min(self.orphaned_bytes, self.queued_bytes()))
         if self.output.pongs > pongs:
@@ -365,6 +446,12 @@ cdef class NativeSocket:
         """Takes the step that has waited for an empty ROUTER. Returns 1 if it is now CLOSED."""
         if self.state == OPENING:
             self.state = OPEN
+        is_handled = self.frame_bytes + self.unhandled_bytes <= self.table.accounts.limits.small
+        if self.upload_phase == ARRIVED and is_handled:
+            self.table.accounts.pools.release(&self.upload)
+            self.upload_phase = NO_UPLOAD
+            if self.is_empty():
+                self.delay = 0
         if self.state != EMPTYING:
             self.pass_input()
             return 0
@@ -372,16 +459,24 @@ cdef class NativeSocket:
         del self.table.by_name[self.name]
         self.table.by_routing_id.pop(self.routing_id, None)
         self.unhandled.clear()
+        self.table.accounts.pools.release(&self.upload)
+        self.upload_phase = NO_UPLOAD
         self.holder.close()
         if self.on_closed is not None:
             self.on_closed()
-        self.client = self.router = self.on_closed = None  # these refer to this object
+        # These refer to this object.
+        self.client = self.router = self.on_closed = self.requests = None
         return 1
 
     # --- closing ----------------------------------------------------------------------------------
 
     cdef int sweep(self) except -1:
         self.sweeps += 1
+        if self.delay and self.wait != FOR_MEMORY:
+            # The message that has waited may take long to arrive, and keeps its delay meanwhile.
+            self.delay_sweeps += self.delay_sweeps > 0 or not self.upload.is_awaited
+            if self.delay_sweeps > (1 if self.is_empty() else <int> DELAY_SWEEPS_MAX):
+                self.delay = 0
         self.stalled_sweeps = self.stalled_sweeps + 1 if self.frames else 0
         # A HELLO that waits has its own timeout, which ends with an ERROR.
         cdef int sweeps_max = HELLO_SWEEPS if self.routing_id is None else 3 * HELLO_SWEEPS
@@ -420,7 +515,9 @@ cdef class NativeSocket:
         self.wait = NOT_WAITING
         self.table.waiting.discard(self)
         self.unread = bytearray()
-        self.unread_at = 0
+        self.unread_at = self.begun_bytes = 0
+        if self.upload_phase != ARRIVED:
+            self.end_upload()
         self.holder.set_buffered(0)
         # A transport that does not exist yet is closed as soon as it does.
         if self.client is not None:
@@ -445,7 +542,7 @@ cdef class RouterEnd:
     def get_buffer(self, size_hint):
         # The TCP connection's transport keeps the last read for as long as its client doesn't read.
         cdef NativeSockets table = self.socket.table
-        return table.short_buffer if is_tight(table.accounts) else table.buffer
+        return table.short_buffer if table.accounts.is_tight() else table.buffer
 
     def buffer_updated(self, size_t n) -> None:
         self.socket.on_output((<char *> self.socket.table.buffer)[:n])
@@ -467,9 +564,18 @@ cdef class NativeSockets:
     """The sockets of all native clients of a gateway.
 
     The ROUTER uses CURVE if `encrypted`. After `request_turn()`, the owner must empty it soon.
+    `delay_max` is the `wait_seconds_max` of context/deadlines.
     """
 
-    def __cinit__(self, MemoryAccounts accounts not None, loop, bint encrypted, request_turn):
+    def __cinit__(
+        self,
+        MemoryAccounts accounts not None,
+        loop,
+        bint encrypted,
+        request_turn,
+        double delay_max=INFINITY,
+    ):
+        self.delay_max = delay_max
         self.accounts = accounts
         self.loop = loop
         self.encrypted = encrypted
@@ -554,6 +660,11 @@ cdef class NativeSockets:
         self.has_flood_timer = bool(self.flooding)
         if self.flooding:
             self.loop.call_later(FLOOD_SECONDS, self._serve_floods)
+
+    def retry_waiting(self) -> None:
+        """Lets all sockets that wait try again in the next turn. Nothing reports freed general
+        memory, so call it regularly while there are any."""
+        self.due.update(dict.fromkeys(self.waiting))
 
     def sweep(self) -> None:
         """Enforces the deadlines. Call it once a second."""

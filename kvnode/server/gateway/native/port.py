@@ -66,7 +66,13 @@ class NativePort:
         self.curve = curve
         self.socket = self._bind(Path(path))
         self.accounts = paths.accounts
-        self.sockets = NativeSockets(self.accounts, self.loop, curve is not None, turns.soon)
+        self.sockets = NativeSockets(
+            self.accounts,
+            self.loop,
+            curve is not None,
+            turns.soon,
+            paths.deadlines.wait_seconds_max,
+        )
         self.connector = RouterConnector(self.sockets, path, on_unreachable=restart)
         self.is_reassuring = False
         self.conns = NativeConnections(functions(), self.socket.underlying, self.sockets)
@@ -152,6 +158,7 @@ class NativePort:
         self.is_reassuring = False
         if self.has_unread_clients():
             self.messages.reassure_writers()
+            self.sockets.retry_waiting()
             self.turns.soon()  # it reads the socket after these sends, and sets the timer again
 
     def sweep(self) -> None:

@@ -14,6 +14,7 @@ from kvnode.server.gateway.member.local_member import LocalMember
 from kvnode.server.gateway.member.paths import RequestPaths, batch_bytes_max
 from kvnode.server.gateway.member.readiness import Readiness
 from kvnode.server.gateway.memory.monitor import MemoryMonitor, ProcessMemory
+from kvnode.server.gateway.memory.stalls import SWEEP_SECONDS, StalledClients
 from kvnode.server.gateway.native.admin import NativeAdmin
 from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
 from kvnode.server.gateway.native.native_connections import NativeConnections
@@ -143,6 +144,7 @@ class ClientPorts:
             memory=ProcessMemory(spare=self.paths.accounts.budget.slack),
         )
         monitor.run(self.turns.loop)
+        self.turns.every(SWEEP_SECONDS, StalledClients(self.paths.accounts).sweep)
         self.turns.every(FLUSH_SECONDS, self._flush_logs)
         if self.listener.certificates is not None:
             self.turns.start_task(partial(self.listener.watch_files, self.listener.certificates))

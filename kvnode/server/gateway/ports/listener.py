@@ -45,6 +45,7 @@ from kvnode.server.gateway.context.turns import QUIET_SECONDS, seconds_to_next
 from kvnode.server.gateway.grpc.connection import Connection, Http2
 from kvnode.server.gateway.handlers.calls import spawn
 from kvnode.server.gateway.memory.accounts import AccountHolder
+from kvnode.server.gateway.memory.connection_loan import ConnectionLoan
 from kvnode.server.gateway.native.connector import RouterConnector
 from kvnode.server.gateway.ports.balancer import DEFER_SECONDS, ConnectionBalancer
 
@@ -254,6 +255,7 @@ class ClientListener:
         self.native = native
         self.sniffers: set[ProtocolSniffer] = set()
         self.ports: list[ListeningPort] = []
+        self.loan = ConnectionLoan(http2.accounts)
         self.reserve: list[socket.socket] = []
         """The connections that were accepted above the limit, oldest first."""
         self.refusals = Repeats()
@@ -323,7 +325,7 @@ class ClientListener:
             files = NATIVE_CONNECTION_FILES if native else 1
             files += self.native.opening if self.native else 0
             has_closed = not accepted and accounts.make_room(files)
-            is_full = not accounts.can_connect(files)
+            is_full = not (accounts.can_connect(files) and self.loan.update())
             if is_full and (accepted or has_closed):
                 # Only the first client is known to wait, and a closed connection may not have freed
                 # its room yet. So close no more for a moment.
@@ -373,6 +375,7 @@ class ClientListener:
     def tick(self) -> None:
         """Handle deadlines and keep-alive pings, now and periodically. Call it when serving."""
         self.http2.tick()
+        self.loan.update()
         self.balancer.report_progress()
         self.loop.call_later(seconds_to_next(QUIET_SECONDS, self.loop), self.tick)
 

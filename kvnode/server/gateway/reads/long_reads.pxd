@@ -14,6 +14,7 @@ from kvnode._core.storage.store cimport Status
 from kvnode._core.txn.read_only_txn cimport ReadOnlyTxn
 from kvnode.server.gateway.context.request_handle cimport RequestHandle
 from kvnode.server.gateway.grpc.calls cimport CallTransport
+from kvnode.server.gateway.memory.pools cimport Reservation
 from kvnode.server.gateway.responses.responses cimport ResponseWriter, ResponseWriters
 
 cdef enum LongReadMode:
@@ -50,21 +51,22 @@ cdef cppclass LongRead:
     uint64_t queued_ns  # when the first read of its set in `read_queue` arrived
     uint64_t started_ns
     bint is_admitted  # a fully buffered response has its memory, and waits for nothing
-    int64_t charged_bytes  # of `out` or its admitted size, charged to the client's account
-    int64_t held_bytes  # of the request, charged to it
+    int64_t chunk_bytes  # the size to aim for in its next step
+    int64_t held_bytes  # charged to the client's account
+    Reservation response  # for a large one that is fully buffered
+    Reservation sort  # for its sort entries, once they are large
+    Reservation oversized_sort  # it waits to sort beyond the pool
 
 
 cdef class LongReads:
     cdef:
         ResponseWriters writers
         deque[LongRead *] reads
-        LongRead *sorter  # the one read that may go on sorting while their memory is short
-        size_t sort_bytes  # the sort entries of all `reads`
         int64_t stream_bytes
+        int64_t chunk_bytes_max
         uint64_t message_bytes_max
         uint64_t whole_bytes_max
 
-    cdef size_t sort_space(self) noexcept nogil
     cdef int take(
         self, ReadStart start, RangeState *state, RangePhase phase, kv_slice done
     ) except -1
@@ -77,13 +79,10 @@ cdef class LongReads:
     cdef int insert(self, size_t index, LongRead *read) except -1
     cdef LongRead *pop(self, size_t index) noexcept
     cdef LongRead *new_read(self, ReadStart start) except NULL
-    cdef bint sorts_take_turns(self) noexcept
     cdef uint64_t first_work(self, bint may_sort) noexcept
-    cdef bint reserve_sort(self, LongRead *read) noexcept
-    cdef void release_sort(self, LongRead *read) noexcept
-    cdef bint reserve_response_space(self, ResponseWriter writer, LongRead *read) noexcept
-    cdef bint has_space(self, ResponseWriter writer, LongRead *read) noexcept
-    cdef void charge_whole(self, LongRead *read, int64_t size) noexcept
+    cdef bint reserve_sort(self, LongRead *read) except -1
+    cdef bint reserve_space(self, ResponseWriter writer, LongRead *read) except -1
+    cdef bint has_space(self, ResponseWriter writer, LongRead *read) except -1
     cdef void charge(self, LongRead *read) noexcept
     cdef bint step_one(self, RangeReader reader, LongRead *read) except -1
     cdef bint step_txn(self, ResponseWriter writer, RangeReader reader, LongRead *read) except -1

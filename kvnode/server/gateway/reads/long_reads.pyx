@@ -7,7 +7,7 @@ and to every Range that does not finish in its first step. Each step uses a new 
 because an open one keeps LMDB from reusing pages.
 
 A response takes two passes. The first computes its size without reading values. The second writes
-it, once the accounts have admitted it. There are three modes:
+it, once it has the memory. There are three modes:
 
     LONG_WHOLE    One message, which is fully buffered and then sent (native clients). With
                   count_only, it is small, and takes a single pass on every port.
@@ -34,12 +34,11 @@ Invariants:
   4. A turn runs at most STEPS_MAX steps. The first ACTIVE_READS that have space take turns.
      After ROUND_STEPS, a read goes to the end of the list. If all took turns, the reads of a burst
      would all finish at the very end, or all time out.
-  5. A fully buffered response takes no memory until it is admitted. Its client is then charged for
-     all of it, and it never waits for space again.
-  6. A sort needs all its entries at once, and many half-finished sorts could fill the memory. So
-     above `parallel_sorts` bytes only one read goes on sorting, the `sorter`. It loses that role
-     while it has no space. No read gets the role while responses wait for memory, because a
-     finished sort keeps its entries while it waits.
+  5. A fully buffered response takes no memory until it has reserved all of it. It never waits for
+     space again.
+  6. A sort needs all its entries at once, and its size is not known in advance. Half-finished sorts
+     could fill their pool. So a sort that outgrows the pool goes on as its oversized message, until
+     its read has ended. It waits for the memory of its response only after that.
 """
 
 from collections import Counter
@@ -87,16 +86,15 @@ from kvnode._core.txn.read_only_txn cimport (
     read_txn_init,
     read_txn_step,
 )
-from kvnode.server.gateway.grpc.calls cimport GRPC_RESOURCE_EXHAUSTED
+from kvnode.server.gateway.grpc.calls cimport GRPC_RESOURCE_EXHAUSTED, PREFIX_BYTES
 from kvnode.server.gateway.memory.accounts cimport (
-    GO,
-    RANGE_STREAM,
-    REDUCED_ROOM,
+    NODE_ACCOUNT,
     REFUSE,
-    SMALL,
     Account,
     MemoryAccounts,
+    holdings_of,
 )
+from kvnode.server.gateway.memory.pools cimport OVERSIZED, SORTS, Pools
 from kvnode.server.gateway.responses.responses cimport call_of
 
 from kvnode._core.shared.refusals import report_limit
@@ -105,6 +103,7 @@ cdef enum:
     STEP_BYTES = 262144
     READ_BYTES = 4096  # the cost of a read besides its request and its response
     SHORT_STEP_WORK = 256
+    FIRST_SORT_BYTES = 524288  # about the most entries that a full step collects
     TURN_STEPS = 2
     READS_PER_STEP = 256  # a turn visits all reads, so it takes more steps if there are many
     STEPS_MAX = 16
@@ -178,14 +177,12 @@ cdef Status send_step(
     """Runs a step of the second pass. Returns STATUS_OK when the message is complete."""
     if read.mode == LONG_WHOLE:
         return write_step(reader, read, &read.out, STEP_BYTES)
-    cdef int64_t room = max(calls.request_space(call_of(&read.ref)), <int64_t> REDUCED_ROOM)
-    cdef size_t bytes_max = min(room, <int64_t> STEP_BYTES)
     cdef kv_buf *out = calls.begin_message(call_of(&read.ref))
     cdef size_t base = out.n
     kv_put_bytes(out, read.out.p, read.out.n)  # what start_message has put before the first key
     out.err |= read.out.err
     kv_buf_clear(&read.out)
-    return end_chunk(calls, read, write_step(reader, read, out, bytes_max), out, base)
+    return end_chunk(calls, read, write_step(reader, read, out, read.chunk_bytes), out, base)
 
 
 cdef Status write_step(RangeReader reader, LongRead *read, kv_buf *out, size_t bytes_max) noexcept:
@@ -216,6 +213,7 @@ cdef Status end_chunk(
         calls.end_message(call_of(&read.ref))
     else:
         calls.undo_message(call_of(&read.ref))
+    calls.end_output(call_of(&read.ref))
     return rc
 
 
@@ -253,6 +251,8 @@ cdef class LongReads:
     ):
         self.writers = writers
         self.stream_bytes = stream_bytes
+        # A step ends after a whole key, whose value may be as large as a request.
+        self.chunk_bytes_max = min(STEP_BYTES + stream_bytes, writers.accounts.budget.chunks // 2)
         self.message_bytes_max = message_bytes_max
         self.whole_bytes_max = min(message_bytes_max, writers.accounts.budget.native_response)
 
@@ -264,17 +264,15 @@ cdef class LongReads:
         """Asserts invariant 5, and that the accounts count the same reads. For tests."""
         counts = Counter()  # by account
         in_bytes = Counter()
-        out_bytes = Counter()
         for read in self.reads:
             counts[read.ref.account] += read.is_running
             in_bytes[read.ref.account] += read.held_bytes
-            out_bytes[read.ref.account] += read.charged_bytes
-            assert read.out.n <= read.charged_bytes + READ_BYTES, "buffered output is not charged"
-        assert self.sort_bytes == sum([items_bytes(read) for read in self.reads])
+            charged_bytes = read.response.size + read.held_bytes
+            is_own = read.ref.account == NODE_ACCOUNT
+            assert <int64_t> read.out.n <= charged_bytes or is_own, "buffered output is not charged"
         for account in self.writers.accounts.table:
             assert account.running_reads == counts[account.number]
             assert account.read_bytes == in_bytes[account.number]
-            assert account.out_bytes >= out_bytes[account.number]
 
     def lowest(self, int64_t freed_revision) -> int:
         """Returns the lowest revision being read, or 0 if there is none.
@@ -289,21 +287,14 @@ cdef class LongReads:
                 lowest = min(lowest, revision) if lowest else revision
         return lowest
 
-    cdef size_t sort_space(self) noexcept nogil:
-        """Returns the bytes left for a sorted read: at least 1, because 0 means unlimited."""
-        cdef size_t allowed = self.writers.accounts.limits.sorts
-        return allowed - self.sort_bytes if self.sort_bytes < allowed else 1
-
     cdef int insert(self, size_t index, LongRead *read) except -1:
         """Puts a read at `index`, or at the end if the list is shorter."""
         self.reads.insert(self.reads.begin() + min(index, self.reads.size()), read)
-        self.sort_bytes += items_bytes(read)
         return 0
 
     cdef LongRead *pop(self, size_t index) noexcept:
         cdef LongRead *read = self.reads[index]
         self.reads.erase(self.reads.begin() + index)
-        self.sort_bytes -= items_bytes(read)
         return read
 
     # --- starting -------------------------------------------------------------------------------
@@ -317,6 +308,7 @@ cdef class LongReads:
         read.started_ns = meter_now_ns()
         read.mode = LONG_WHOLE if self.writers.of(start.ref).calls is None else LONG_CHUNKED
         read.is_running = True
+        read.chunk_bytes = STEP_BYTES
         self.writers.accounts.of(start.ref).running_reads += 1
         self.writers.accounts.of(start.ref).refs += 1
         return read
@@ -392,9 +384,7 @@ cdef class LongReads:
         cdef MemoryAccounts accounts = self.writers.accounts
         cdef RequestHandle ref
         cdef uint64_t before
-        cdef bint sorts_wait = False
         cdef size_t at = 0  # the reads before this have no space, and keep their positions
-        accounts.start_whole_queue()
         for _ in range(self.reads.size()):
             if steps == 0:
                 break
@@ -403,11 +393,7 @@ cdef class LongReads:
             if not writer.alive(&read.ref):
                 self.note_end(read, CODE_CANCELLED, meter_now_ns())
                 self.drop(self.pop(at))
-            elif not self.reserve_response_space(writer, read):
-                self.release_sort(read)
-                at += 1
-            elif not self.reserve_sort(read):
-                sorts_wait = True
+            elif not self.reserve_space(writer, read):
                 at += 1
             else:
                 steps -= 1
@@ -420,83 +406,98 @@ cdef class LongReads:
                     self.insert(at + ACTIVE_READS if read.steps % ROUND_STEPS else SIZE_MAX, read)
                 accounts.load.add_work(&accounts.of(&ref).client, ref.user, work_done() - before)
         # Reads without space don't count as ready, because another step would not help them.
-        return sorts_wait or at < self.reads.size()
-
-    cdef bint sorts_take_turns(self) noexcept:
-        return self.sort_bytes > <size_t> self.writers.accounts.limits.parallel_sorts
+        return at < self.reads.size()
 
     cdef uint64_t first_work(self, bint may_sort) noexcept:
         """Returns the work of a read's first step.
 
-        That step runs before a sort asks for its turn, and the sort entries stay in memory while it
-        waits. So it is short while sorts take turns.
+        That step runs before a sort asks for memory, and the sort entries stay while it waits. So
+        it is short while their pool is full.
         """
-        return SHORT_STEP_WORK if may_sort and self.sorts_take_turns() else <int> STEP_WORK
+        if may_sort and not self.writers.accounts.pools.has_spare(SORTS, FIRST_SORT_BYTES):
+            return SHORT_STEP_WORK
+        return STEP_WORK
 
-    cdef bint reserve_sort(self, LongRead *read) noexcept:
-        """Returns False if the read must wait for another sort. It may become the `sorter`."""
-        if not is_sorting(read):
-            self.release_sort(read)
+    cdef bint reserve_sort(self, LongRead *read) except -1:
+        """Returns whether a sort has the memory for another step (invariant 6)."""
+        cdef MemoryAccounts accounts = self.writers.accounts
+        cdef Pools pools = accounts.pools
+        cdef int64_t size = items_bytes(read)
+        if read.sort.pool >= OVERSIZED:
             return True
-        if self.sorter == NULL:
-            self.sorter = read
-        return self.sorter == read or not self.sorts_take_turns()
+        # A step may double the array of entries.
+        if pools.pool_for(SORTS, 2 * size) == SORTS and pools.has_spare(SORTS, size):
+            pools.release(&read.oversized_sort)
+            return True
+        owner = holdings_of(accounts.of(&read.ref))
+        if not pools.reserve(&read.oversized_sort, owner, SORTS, accounts.limits.sort):
+            return False
+        pools.release(&read.oversized_sort)
+        pools.release(&read.sort)
+        pools.take(&read.sort, owner, <int> SORTS + <int> OVERSIZED, max(size, 1))
+        return True
 
-    cdef void release_sort(self, LongRead *read) noexcept:
-        if self.sorter == read:
-            self.sorter = NULL
-
-    cdef bint reserve_response_space(self, ResponseWriter writer, LongRead *read) noexcept:
+    cdef bint reserve_space(self, ResponseWriter writer, LongRead *read) except -1:
         """Returns whether there is space for another step. If not, the read stops running."""
         if read.is_admitted:
             return True
+        cdef MemoryAccounts accounts = self.writers.accounts
+        cdef Account *account = accounts.of(&read.ref)
         cdef bint has_space = self.has_space(writer, read)
-        self.writers.accounts.of(&read.ref).running_reads += <int> has_space - <int> read.is_running
+        cdef bint has_output = not is_in_first_pass(read)
+        account.running_reads += <int> has_space - <int> read.is_running
         read.is_running = has_space
-        if has_space and read.mode == LONG_WHOLE and not is_in_first_pass(read):
+        if read.sort.owner != NULL:
+            is_unread = has_output and not has_space and account.queued_bytes > PREFIX_BYTES
+            accounts.pools.set_awaited(&read.sort, is_unread)
+        if has_space and has_output and read.mode == LONG_WHOLE:
             read.is_admitted = True
-            self.charge_whole(read, read.unsent_bytes)
             kv_buf_need(&read.out, read.unsent_bytes)
+            self.charge(read)
         return has_space
 
-    cdef bint has_space(self, ResponseWriter writer, LongRead *read) noexcept:
-        """Returns whether the output of the read's next step may be queued now."""
+    cdef bint has_space(self, ResponseWriter writer, LongRead *read) except -1:
+        """Returns whether the read has the memory for its next step."""
         cdef MemoryAccounts accounts = self.writers.accounts
         cdef Account *account = accounts.of(&read.ref)
-        if is_in_first_pass(read):
-            # It has no output, but a sort collects entries (invariant 6).
-            waits_to_sort = is_sorting(read) and self.sorter != read and self.sorts_take_turns()
-            return not waits_to_sort or accounts.admit_whole(account, STEP_BYTES)
-        is_small = <int64_t> (read.sent_bytes + read.unsent_bytes) <= accounts.limits.small
-        if is_small and (read.last or read.mode != LONG_STREAM):  # no further message follows
-            return accounts.for_output(account, SMALL) == GO
+        if is_in_first_pass(read) and is_sorting(read):
+            return self.reserve_sort(read)
+        if is_in_first_pass(read) or account.number == NODE_ACCOUNT:
+            return True
+        if <int64_t> (read.sent_bytes + read.unsent_bytes) <= accounts.limits.small:
+            if read.last or read.mode != LONG_STREAM:  # no further message follows
+                return accounts.may_respond(account)
+            if accounts.may_queue(account, accounts.limits.unread // 2):
+                return True
         if read.mode == LONG_WHOLE:
-            return accounts.admit_whole(account, read.unsent_bytes)
-        # A program may open 100 RangeStreams and read them one by one. The 99 unread ones use up
-        # the space for output, and would take whatever becomes free. So the awaited one goes on
-        # anyway.
-        if read.mode == LONG_STREAM and accounts.for_output(account, RANGE_STREAM) != GO:
-            if not writer.calls.is_awaited(call_of(&read.ref), read.unsent_bytes):
-                return False
-        has_room = writer.calls.request_space(call_of(&read.ref)) > 0
-        return has_room and accounts.admit_response(account, read.unsent_bytes)
-
-    cdef void charge_whole(self, LongRead *read, int64_t size) noexcept:
-        """Replaces the charge for a fully buffered response."""
-        cdef MemoryAccounts accounts = self.writers.accounts
-        cdef Account *account = accounts.of(&read.ref)
-        accounts.count_out(account, size - read.charged_bytes)
-        accounts.count_whole(size - read.charged_bytes)
-        account.unary_excess += accounts.excess_of(size) - accounts.excess_of(read.charged_bytes)
-        read.charged_bytes = size
+            return accounts.reserve_response(&read.response, account, read.unsent_bytes)
+        cdef int64_t room = writer.calls.request_chunk(
+            call_of(&read.ref), read.unsent_bytes, self.chunk_bytes_max
+        )
+        if room:
+            read.chunk_bytes = min(room, <int64_t> STEP_BYTES)
+        return room != 0
 
     cdef void charge(self, LongRead *read) noexcept:
-        """Charges what a read holds besides its response."""
+        """Charges what a read holds: large sort entries to their pool, and the rest to its client.
+
+        A large response has a reservation of its own.
+        """
         cdef MemoryAccounts accounts = self.writers.accounts
+        cdef Account *account = accounts.of(&read.ref)
+        cdef int64_t sort_bytes = items_bytes(read)
         cdef int64_t held_bytes = READ_BYTES + (
             read.body.size() + read_txn_bytes(&read.txn) + revisions_bytes(&read.state.stamped)
         )
-        accounts.count_read(accounts.of(&read.ref), held_bytes - read.held_bytes)
+        if read.sort.owner != NULL:
+            accounts.pools.resize(&read.sort, max(sort_bytes, 1))
+        elif sort_bytes > accounts.limits.small:
+            accounts.pools.take(&read.sort, holdings_of(account), SORTS, sort_bytes)
+        else:
+            held_bytes += sort_bytes
+        if read.is_admitted and read.response.owner == NULL:
+            held_bytes += read.unsent_bytes
+        accounts.count_read(account, held_bytes - read.held_bytes)
         read.held_bytes = held_bytes
 
     cdef bint step_one(self, RangeReader reader, LongRead *read) except -1:
@@ -505,7 +506,11 @@ cdef class LongReads:
         cdef Status rc
         if read.is_txn:
             return self.step_txn(writer, reader, read)
-        read.state.items_bytes_max = self.sort_space()
+        cdef int64_t stream_bytes = self.stream_bytes
+        if self.writers.accounts.of(&read.ref).copies:
+            # Python holds whole messages, also while its client doesn't read.
+            stream_bytes = min(stream_bytes, <int64_t> STEP_BYTES)
+        read.state.items_bytes_max = self.writers.accounts.limits.sort
         for _ in range(<int> STEP_MESSAGES):
             if read.state.sizing:
                 # The first pass computes the size of the next message.
@@ -521,7 +526,7 @@ cdef class LongReads:
                 if self.start_message(writer.calls, read):
                     return True
             # The second pass sends that message, as far as the client has room for it.
-            if not self.reserve_response_space(writer, read):
+            if not self.reserve_space(writer, read):
                 break
             rc = send_step(writer.calls, reader, read)
             if rc == STATUS_PAUSED:
@@ -530,7 +535,7 @@ cdef class LongReads:
                 self.end(read, read_code(rc))
                 return True
             # Only a RangeStream has further messages.
-            start_sizing(read, next_keys_max(read, self.stream_bytes))
+            start_sizing(read, next_keys_max(read, stream_bytes))
         return False
 
     cdef bint step_txn(self, ResponseWriter writer, RangeReader reader, LongRead *read) except -1:
@@ -553,7 +558,7 @@ cdef class LongReads:
                 return True
             if read.mode == LONG_CHUNKED:
                 writer.calls.begin_long(call_of(&read.ref), read.unsent_bytes)
-            if not self.reserve_response_space(writer, read):
+            if not self.reserve_space(writer, read):
                 return False
         if read.mode == LONG_CHUNKED:
             out = writer.calls.begin_message(call_of(&read.ref))
@@ -566,9 +571,9 @@ cdef class LongReads:
         return self.end_step(read, rc)
 
     cdef Status txn_step(self, RangeReader reader, LongRead *read, kv_buf *out) noexcept:
-        read.txn.sort_bytes_max = self.sort_space()
+        read.txn.sort_bytes_max = self.writers.accounts.limits.sort
         cdef uint64_t work = <int> STEP_WORK if read.steps else self.first_work(may_sort=True)
-        return read_txn_step(&read.txn, reader, work, STEP_BYTES, out)
+        return read_txn_step(&read.txn, reader, work, read.chunk_bytes, out)
 
     cdef bint end_step(self, LongRead *read, Status rc) except -1:
         """Ends the read unless `rc` is STATUS_PAUSED. Returns whether it has ended."""
@@ -631,7 +636,6 @@ cdef class LongReads:
         """Ends all reads with `code`, even in the middle of a message."""
         cdef deque[LongRead *] refused
         refused.swap(self.reads)
-        self.sort_bytes = 0
         for read in refused:
             self.end(read, code)
 
@@ -661,6 +665,7 @@ cdef class LongReads:
             writer.calls.finish_code(call_of(&read.ref), code)
         elif code == CODE_OK:
             read.sent_bytes = read.out.n
+            writer.cover(&read.ref, &read.response)
             writer.respond_whole(&read.ref, &read.out)
         else:
             writer.refuse(&read.ref, code)
@@ -691,11 +696,13 @@ cdef class LongReads:
             items=0,
             size=read.sent_bytes,
         )
-        self.charge_whole(read, 0)
+        cdef Pools pools = self.writers.accounts.pools
+        pools.release(&read.response)
+        pools.release(&read.sort)
+        pools.release(&read.oversized_sort)
         cdef Account *account = self.writers.accounts.of(&read.ref)
         self.writers.accounts.count_read(account, -read.held_bytes)
         account.running_reads -= read.is_running
-        self.release_sort(read)
         self.writers.accounts.unref(account)
         long_free(read)
         return 0

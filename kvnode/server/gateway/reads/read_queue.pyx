@@ -48,6 +48,7 @@ from kvnode._core.shared.work cimport (
 )
 from kvnode._core.storage.store cimport STATUS_PAUSED, Status
 from kvnode.server.gateway.memory.accounts cimport GO, NODE_ACCOUNT, READS, Account, WaitingRequest
+from kvnode.server.gateway.memory.pools cimport CHUNKS, RESPONSES, Reservation
 from kvnode.server.gateway.reads.long_reads cimport read_code, read_step
 
 cdef enum:
@@ -356,7 +357,7 @@ cdef class ReadQueue:
         )
         if code == CODE_OK:
             phase = state.phase
-            state.items_bytes_max = self.longs.sort_space()
+            state.items_bytes_max = self.accounts.limits.sort
             rc = read_step(reader, &state, out, self.longs.first_work(needs_sorting(req)))
             if rc == STATUS_PAUSED:
                 # The Range needs more steps (invariant 2). `longs` takes over the state and the
@@ -374,9 +375,14 @@ cdef class ReadQueue:
         """Sends the open response of `size` bytes, unless it must wait (invariant 6)."""
         cdef ResponseWriter writer = self.writers.of(&item.ref)
         cdef Account *account = self.accounts.of(&item.ref)
-        if not self.accounts.admit_whole(account, size):
-            writer.undo_response(&item.ref)
-            return self.restart_as_long(reader, item, body)
+        cdef Reservation reservation
+        if <int64_t> size > self.accounts.limits.small and account.number != NODE_ACCOUNT:
+            # This is the pool that it would wait for as a long read.
+            pool = RESPONSES if writer.calls is None or account.copies else CHUNKS
+            if not self.accounts.try_reserve(&reservation, account, pool, size):
+                writer.undo_response(&item.ref)
+                return self.restart_as_long(reader, item, body)
+            writer.cover(&item.ref, &reservation)
         self.note_end(item, body, code, size)
         if item.ref.account != NODE_ACCOUNT:
             # `keys` samples requests to find the busiest keys. With no items, it counts a response.

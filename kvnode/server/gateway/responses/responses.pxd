@@ -4,9 +4,10 @@ from libc.stdint cimport uint8_t, uint32_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.shared.codes cimport Code
-from kvnode.server.gateway.context.request_handle cimport NO_WAIT, RequestHandle
+from kvnode.server.gateway.context.request_handle cimport NO_VALUES, NO_WAIT, RequestHandle
 from kvnode.server.gateway.grpc.calls cimport CallHandle, CallTransport
 from kvnode.server.gateway.memory.accounts cimport NODE_ACCOUNT, MemoryAccounts
+from kvnode.server.gateway.memory.pools cimport Reservation
 from kvnode.server.gateway.responses.slow_requests cimport SlowRequests
 
 
@@ -38,8 +39,9 @@ cdef class ResponseWriter:
             reuse_count=reuse_count,
             id=id,
             size=size,
-            expected=0,
             reserved=0,
+            reserved_in=NO_VALUES,
+            is_pooled=False,
             user=user,
             arrived_us=0,
         )
@@ -53,6 +55,7 @@ cdef class ResponseWriter:
     cdef int respond(
         self, const RequestHandle *ref, Code code, int state, const uint8_t *p, size_t n
     ) except -1
+    cdef int cover(self, const RequestHandle *ref, Reservation *reservation) except -1
     cdef int respond_whole(self, const RequestHandle *ref, kv_buf *body) except -1
     cdef int refuse(self, const RequestHandle *ref, Code code, bytes detail=*) except -1
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL

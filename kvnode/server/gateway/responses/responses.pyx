@@ -56,6 +56,14 @@ cdef class ResponseWriter:
         """Queues the response. Each request gets exactly one, unless its client is gone."""
         raise NotImplementedError
 
+    cdef int cover(self, const RequestHandle *ref, Reservation *reservation) except -1:
+        """Takes over the reservation for the large response that is queued next, until it is sent.
+
+        `*reservation` is unused afterwards.
+        """
+        self.accounts.pools.release(reservation)
+        return 0
+
     cdef int respond_whole(self, const RequestHandle *ref, kv_buf *body) except -1:
         """Queues a read's result. To save a copy, the writer may swap `body` for another buffer."""
         return self.respond(ref, CODE_OK, STATE_EXECUTED, body.p, body.n)
@@ -143,6 +151,10 @@ cdef class GrpcResponseWriter(ResponseWriter):
 
     cdef bint alive(self, const RequestHandle *ref) noexcept:
         return self.calls.alive(call_of(ref))
+
+    cdef int cover(self, const RequestHandle *ref, Reservation *reservation) except -1:
+        self.calls.cover(call_of(ref), reservation)
+        return ResponseWriter.cover(self, ref, reservation)  # the call may have ended
 
     cdef int respond(
         self, const RequestHandle *ref, Code code, int state, const uint8_t *p, size_t n

@@ -869,14 +869,17 @@ cdef class WatchHub:
         )
         if response.parts.empty():  # its filters have removed every event
             return 0
-        if self.calls.request_space(watcher.stream.call) <= 0:
+        for part in response.parts:
+            sent_bytes += part.events.n
+        cdef bint is_queued = response.parts.front().events.sends != 0
+        if not self.calls.request_shared(watcher.stream.call, sent_bytes, is_queued):
             # The stream is full. The watcher reads these events again later (invariant 5).
             self.park(watcher, since)
             return 0
         for part in response.parts:
             self.encode_head(watcher.id, part.revision, part.fragment)
             self.calls.send_shared(watcher.stream.call, self.header.p, self.header.n, part.events)
-            sent_bytes += part.events.n
+        self.calls.end_output(watcher.stream.call)
         if watcher.flags & W_REPLAY:
             self.calls.count_replay(watcher.stream.call, size=sent_bytes, work=0)
         watcher.flags &= <uint16_t> ~W_QUIET

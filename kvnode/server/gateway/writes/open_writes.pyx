@@ -20,7 +20,7 @@ envelope.pyx describes the layout of groups and results.
 from collections import Counter
 
 from libc.stdlib cimport calloc, free, malloc
-from libc.string cimport memcpy
+from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport kv_rd, kv_rd_init
 from kvnode._core.bytes.slices cimport slice_of
@@ -44,6 +44,7 @@ from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport Counter as MetricCounter, meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_response
 from kvnode.server.gateway.memory.accounts cimport NODE_ACCOUNT
+from kvnode.server.gateway.memory.pools cimport Reservation
 from kvnode.server.gateway.responses.slow_requests cimport NO_START
 
 from kvnode._core.shared import metrics
@@ -308,14 +309,20 @@ cdef class OpenWrites:
         self, RequestHandle *ref, Code code, int state, const uint8_t *p, size_t n
     ) except -1:
         """Ends a write and sends its response."""
-        self.accounts.end_write(ref, n)
-        cdef bint has_room = ref.reserved != 0 or not self.accounts.above_share(n)
-        cdef bint too_large = <int64_t> n > self.response_max or not has_room
-        if too_large and code == CODE_OK and ref.account != NODE_ACCOUNT:
+        cdef Reservation reservation
+        self.accounts.end_write(ref)
+        if <int64_t> n <= self.accounts.limits.small or ref.account == NODE_ACCOUNT:
+            return self.writers.of(ref).respond(ref, code, state, p, n)
+        cdef ResponseWriter writer = self.writers.of(ref)
+        if not writer.alive(ref):
+            return 0  # its account may be gone too
+        memset(&reservation, 0, sizeof(reservation))
+        if <int64_t> n > self.response_max or not self.accounts.hold_response(&reservation, ref, n):
             # The write was executed, but its response is too large to hold.
             report_dropped_response()
-            return self.writers.of(ref).respond(ref, CODE_APPLIED, state, p, summary_bytes(p, n))
-        return self.writers.of(ref).respond(ref, code, state, p, n)
+            return writer.respond(ref, CODE_APPLIED, state, p, summary_bytes(p, n))
+        writer.cover(ref, &reservation)
+        return writer.respond(ref, code, state, p, n)
 
     cdef int maybe_note_end(
         self, GroupSlot *slot, uint32_t item, Code code, size_t size, uint64_t now_ns

@@ -8,7 +8,11 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.envelope cimport EnvelopeRequest
 from kvnode._core.shared.counters cimport SharedCounters
 from kvnode.server.gateway.context.deadlines cimport Deadlines
-from kvnode.server.gateway.context.request_handle cimport RequestHandle, SessionPosition
+from kvnode.server.gateway.context.request_handle cimport (
+    RequestHandle,
+    ResponseMemory,
+    SessionPosition,
+)
 from kvnode.server.gateway.memory.accounts cimport MemoryAccounts
 from kvnode.server.gateway.responses.responses cimport ResponseWriter, ResponseWriters
 from kvnode.server.gateway.writes.compaction_waiters cimport CompactionWaiters
@@ -22,8 +26,8 @@ cdef struct Write:
     kv_slice body
     int scans  # as `write_scheduler` counts them
     double deadline
-    bint returns_values
-    uint32_t reserved_bytes  # for its response; 0 if that is small
+    ResponseMemory response_memory
+    uint32_t response_bytes  # to reserve there
 
 
 cdef class Proposer:

@@ -44,6 +44,7 @@ from kvnode._core.codec.lease_messages cimport lease_grant_complete
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.counters cimport STORED_MAX
 from kvnode._core.shared.meters cimport meter_now_ns
+from kvnode.server.gateway.context.request_handle cimport NO_VALUES
 from kvnode.server.gateway.memory.accounts cimport Account
 from kvnode.server.gateway.writes.disk_pressure cimport PRESSURE_CRITICAL, disk_pressure_of
 from kvnode.server.gateway.writes.open_writes cimport GroupSlot
@@ -112,7 +113,7 @@ cdef class Proposer:
         cdef CompactReq compact
         cdef size_t at
         cdef Account *client = self.accounts.of(&ref)
-        self.accounts.start_write(&ref, write.returns_values, write.reserved_bytes)
+        self.accounts.start_write(&ref, write.response_memory, write.response_bytes)
         self.use_deadline(write.deadline)
         self.batch_scans += write.scans
         if write.kind == KIND_LEASE_GRANT and self.lease_ttl_min:
@@ -299,7 +300,7 @@ cdef class Proposer:
         """
         cdef RequestHandle ref = self.own.local_handle(NO_TOKEN, USER_NODE)
         self.seal()
-        self.accounts.start_write(&ref, returns_values=False, reserved=0)
+        self.accounts.start_write(&ref, NO_VALUES, size=0)
         self.open_group(
             &ref, count=1, position=SessionPosition(session=0, sequence=0, lowest=0), flags=0
         )
@@ -340,7 +341,7 @@ cdef class Proposer:
         cdef EnvelopeRequest request = EnvelopeRequest(
             kind=kind, flags=0, author=slice_of(author), body=kv_slice(p, n)
         )
-        self.accounts.start_write(&ref, returns_values=False, reserved=0)
+        self.accounts.start_write(&ref, NO_VALUES, size=0)
         if kind == KIND_TOKENS or kind == KIND_SESSION_OPEN:  # a late login undoes no write
             self.use_deadline(self.deadlines.clock() + self.deadlines.timeout)
         else:

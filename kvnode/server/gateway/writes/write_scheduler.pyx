@@ -21,11 +21,15 @@ Invariants:
   5. A write that may have a large response reserves memory for it before it is proposed.
   6. For 4 and 5, a write waits for its estimate (write_estimates.pyx). That work counts towards its
      client's share of a turn.
+  7. If later writes can have overtaken a write, it gets TIMEOUT once it has waited for the
+     `wait_seconds_max` of context/deadlines, unless the gateway can see that its caller waits.
+     Only a burst of scans that is served in its order has no such cap.
 """
 
 from libc.stdint cimport UINT32_MAX, int64_t, uint8_t
 from libcpp cimport bool as cpp_bool
 from libcpp.algorithm cimport stable_sort
+from libcpp.list cimport list as linked_list
 
 from kvnode._core.bytes.buf cimport kv_arena_free, kv_arena_init, kv_slice
 from kvnode._core.codec.request_checks cimport RequestShape
@@ -43,16 +47,23 @@ from kvnode._core.shared.work cimport (
     work_done,
 )
 from kvnode._core.storage.store cimport STATUS_OK, STATUS_PAUSED
+from kvnode.server.gateway.context.deadlines cimport MARGIN_SECONDS
 from kvnode.server.gateway.context.request_handle cimport (
+    LARGE_RESPONSE,
+    NO_VALUES,
     NO_WAIT,
+    SMALL_RESPONSE,
     WAIT_EARLIER_WRITE,
     WAIT_ESTIMATE,
     WAIT_RANGE_SCANS,
     WAIT_UNREAD_OUTPUT,
     WAIT_WRITE_WINDOW,
+    WORST_CASE,
+    ResponseMemory,
 )
 from kvnode.server.gateway.memory.accounts cimport (
     GO,
+    LARGE_WRITES,
     PLAIN_WRITES,
     QUEUES,
     READS,
@@ -65,27 +76,37 @@ from kvnode.server.gateway.writes.write_estimates cimport estimate_has_started, 
 from kvnode.base.limits import OPEN_SCANS_MAX, SESSION_WINDOW
 
 
+cdef extern from *:
+    """
+    /* Cython's declaration of std::list lacks splice. */
+    template <class List> static void kv_move_first(List &source, List &target) {
+      target.splice(target.end(), source, source.begin());
+    }
+    """
+    void move_first "kv_move_first" (
+        linked_list[WaitingRequest] &source, linked_list[WaitingRequest] &target
+    ) noexcept
+
 cdef enum:
     READS_RELEASED_MAX = 100  # per client and turn; their work is counted only when they are served
     WRITES_RELEASED_MAX = 4096
     SMALL_WRITE_BYTES = 4096
-    # A write stops waiting for the write window this long before its deadline, so that it still has
-    # time to commit. It must not fail only because of that wait.
-    MARGIN_SECONDS = 3
+    BURST_SECONDS = 1  # writes that arrive within this time count as simultaneous
+    TICK_SECONDS = 1  # a write that waits for the write window is looked at this often
 
 # The rest of the gateway's deduplication window is for requests from Python, which can't wait here.
 cdef uint64_t OWN_WINDOW_USED_MAX = SESSION_WINDOW * 3 // 4
 
 
 cdef inline bint passes_window(
-    MemoryAccounts accounts, const Account *client, size_t n, double seconds_left
+    MemoryAccounts accounts, const Account *client, size_t n, bint is_due
 ) noexcept:
     """Returns whether a write of `n` bytes may start even if the write window is full.
 
     A client's only write passes if it is small, such as a put that takes a lock. A bulk load gains
     little from that, because its next write is no longer the only one.
     """
-    if (client.write_bytes == 0 and n <= SMALL_WRITE_BYTES) or seconds_left < MARGIN_SECONDS:
+    if (client.write_bytes == 0 and n <= SMALL_WRITE_BYTES) or is_due:
         return True
     return not accounts.may_hold_writes(client)
 
@@ -112,14 +133,17 @@ cdef cpp_bool has_waited_longer_to_write(Account *a, Account *b) noexcept nogil:
     return a.write_turn < b.write_turn
 
 
-cdef inline int older_write_queue(Account *client) noexcept:
-    """Returns the queue that goes first, so that the other can't keep the whole write window."""
-    cdef int plain = PLAIN_WRITES, values = VALUE_WRITES
-    if client.waiting[plain].empty() or client.waiting[values].empty():
-        return plain
-    if client.waiting[values].front().turn < client.waiting[plain].front().turn:
-        return values
-    return plain
+cdef inline int oldest_write_queue(Account *client) noexcept:
+    """Returns the queue that goes first, so that another can't keep the whole write window."""
+    cdef int queue, oldest = PLAIN_WRITES
+    for queue in range(<int> VALUE_WRITES, <int> QUEUES):
+        if client.waiting[queue].empty():
+            continue
+        if client.waiting[oldest].empty():
+            oldest = queue
+        elif client.waiting[queue].front().turn < client.waiting[oldest].front().turn:
+            oldest = queue
+    return oldest
 
 
 cdef class WriteScheduler:
@@ -160,7 +184,7 @@ cdef class WriteScheduler:
         """Whether so many requests are being executed that no client may be read."""
         return self.accounts.for_execution(self.held_bytes()) != GO
 
-    cdef int submit(
+    cdef Code submit(
         self,
         const RequestHandle *ref,
         int kind,
@@ -168,21 +192,30 @@ cdef class WriteScheduler:
         kv_slice body,
         const RequestShape *shape,
         uint64_t value_bytes_max,
-    ) except -1:
+    ) except CODE_RAISED:
         """Proposes a valid write, or copies it into its client's queue.
+
+        Returns CODE_TIMEOUT if it has already waited too long, and otherwise CODE_OK.
 
         value_bytes_max: the size of the largest key with its value that a request can store.
         """
         cdef Account *client = self.accounts.of(ref)
+        cdef double deadline = self.deadlines.current()
+        cdef double arrived_at = self.deadlines.arrival() - client.input_delay
+        if self.is_overdue(client, arrived_at):
+            return CODE_TIMEOUT
+        cdef RequestHandle handle = ref[0]
+        handle.is_pooled = self.accounts.needs_pool(body.n)
+        cdef bint returns_values = shape.values != 0 and kind != KIND_TXN_BATCH
         cdef Write write = Write(
-            ref=ref,
+            ref=&handle,
             kind=kind,
             position=position,
             body=body,
             scans=min(shape.scans, <size_t> self.scans_max),
-            deadline=self.deadlines.current(),
-            returns_values=shape.values != 0 and kind != KIND_TXN_BATCH,
-            reserved_bytes=0,
+            deadline=self.final_deadline(client, deadline, arrived_at),
+            response_memory=NO_VALUES,
+            response_bytes=0,
         )
         # A publication or a batch of Txns enters the Raft log even if it writes nothing.
         if may_only_read(kind) and shape.writes == 0:
@@ -192,56 +225,90 @@ cdef class WriteScheduler:
         )
         cdef bint needs_estimate = self.delete_bytes_max != 0 and may_be_large
         cdef uint64_t worst_case
-        if write.returns_values and not needs_estimate:
+        if returns_values and not needs_estimate:
             # An estimate would slow down a compare-and-swap. While there is memory to spare, it is
             # cheaper to reserve the most that the write can return.
             worst_case = min(shape.values, <size_t> UINT32_MAX) * value_bytes_max
-            if self.accounts.has_spare_room(worst_case):
-                write.reserved_bytes = worst_case
+            if self.accounts.has_spare_for(client, worst_case):
+                write.response_memory = WORST_CASE
+                write.response_bytes = worst_case
             else:
                 needs_estimate = True
         # A native client (`is_ordered`) sends writes without awaiting the earlier ones. With two
         # queues, its put could overtake its own transaction, so all its writes share one.
-        cdef bint may_pass = not write.returns_values and not client.is_ordered
+        cdef bint may_pass = not returns_values and not client.is_ordered
         cdef Queue queue = PLAIN_WRITES if may_pass else VALUE_WRITES
-        cdef bint is_first = client.waiting[<int> queue].empty()
-        cdef WaitReason reason = self.why_wait(&write, is_first, needs_estimate, write.deadline)
+        cdef WaitReason reason
+        if not client.waiting[<int> queue].empty():
+            reason = WAIT_EARLIER_WRITE
+        elif needs_estimate:
+            reason = WAIT_ESTIMATE
+        else:
+            reason = self.why_wait(&write, NULL, self.hold_until(deadline, arrived_at))
         if reason == NO_WAIT:
-            return self.proposer.add_write(&write)
+            self.propose(&write, arrived_at)
+            return CODE_OK
         cdef WaitingRequest *waiting = self.accounts.add_waiting(ref, queue, kind, body.p, body.n)
-        waiting.returns_values = write.returns_values
+        waiting.returns_values = returns_values
         waiting.scans = write.scans
-        waiting.deadline = write.deadline
+        waiting.deadline = deadline
+        waiting.arrived_at = arrived_at
         waiting.turn = self.accounts.turn
-        waiting.needs_estimate = needs_estimate or write.returns_values
+        waiting.needs_estimate = needs_estimate or returns_values
         if position != NULL:
             waiting.position = position[0]
         self.record_wait(waiting, reason)
-        return 0
+        return CODE_OK
+
+    cdef int propose(self, const Write *write, double arrived_at) except -1:
+        self.overtaken_until = max(self.overtaken_until, arrived_at - BURST_SECONDS)
+        return self.proposer.add_write(write)
+
+    cdef bint has_cap(self, const Account *client, double arrived_at) noexcept:
+        """Returns whether invariant 7 limits the wait of a write."""
+        if client.is_caller_visible:
+            return False
+        return arrived_at <= self.overtaken_until or client.input_delay > 0
+
+    cdef bint is_overdue(self, const Account *client, double arrived_at) noexcept:
+        cdef double seconds = self.deadlines.running_at - arrived_at
+        return seconds > self.deadlines.wait_seconds_max and self.has_cap(client, arrived_at)
+
+    cdef double hold_until(self, double deadline, double arrived_at) noexcept:
+        """Returns when a write stops waiting for the write window, which must not make it fail."""
+        cdef double last_tick = arrived_at + self.deadlines.wait_seconds_max - TICK_SECONDS
+        return min(deadline - MARGIN_SECONDS, last_tick)
+
+    cdef double final_deadline(
+        self, const Account *client, double deadline, double arrived_at
+    ) noexcept:
+        """Returns the deadline of a write's proposal. An unseen caller may have given up early."""
+        if not self.has_cap(client, arrived_at):
+            return deadline
+        return min(deadline, arrived_at + 2 * self.deadlines.timeout)
 
     cdef WaitReason why_wait(
-        self, const Write *write, bint is_first, bint needs_estimate, double hold_until
-    ) noexcept:
-        """Returns the first reason why a write can't be proposed now, or NO_WAIT.
+        self, const Write *write, Reservation *response, double hold_until
+    ) except *:
+        """Returns why the first write of a queue, with its estimate, can't be proposed, or NO_WAIT.
 
         It reserves the write's scans last, because a successful reservation uses up the gateway's
         position in the queue of gateways that wait for scans (write_shares.pyx).
 
-        is_first: no other write is before it in its queue.
-        hold_until: the write window releases it MARGIN_SECONDS before this time.
+        response: where it reserves a LARGE_RESPONSE.
         """
-        cdef const Account *client = self.accounts.of(write.ref)
-        if not is_first:
-            return WAIT_EARLIER_WRITE
-        if needs_estimate:
-            return WAIT_ESTIMATE
+        cdef Account *client = self.accounts.of(write.ref)
         if self.proposer.own_window_used() >= OWN_WINDOW_USED_MAX:  # the applier would refuse it
             return WAIT_WRITE_WINDOW
         if not self.fits_window(client, write.body.n, hold_until):
             return WAIT_WRITE_WINDOW
-        if not self.accounts.may_start_write(client, write.returns_values):
-            return WAIT_UNREAD_OUTPUT
-        if write.reserved_bytes and not self.accounts.admit_write_response(write.reserved_bytes):
+        if write.response_memory == LARGE_RESPONSE:
+            # Others may wait for its reservation, so with that it no longer waits for its client.
+            if response.owner == NULL and not self.accounts.may_start_write(client, True):
+                return WAIT_UNREAD_OUTPUT
+            if not self.accounts.reserve_response(response, client, write.response_bytes):
+                return WAIT_UNREAD_OUTPUT
+        elif not self.accounts.may_start_write(client, write.response_memory != NO_VALUES):
             return WAIT_UNREAD_OUTPUT
         # If another write already waits for the open scans to end, this one must not overtake it.
         if write.scans:
@@ -257,12 +324,14 @@ cdef class WriteScheduler:
         if self.proposer.open_bytes() < window:
             if is_its_turn(client, window, self.window_sharers, self.held_clients != 0):
                 return True
-        cdef double seconds_left = hold_until - self.deadlines.running_at
-        return window == 0 or passes_window(self.accounts, client, n, seconds_left)
+        cdef bint is_due = self.deadlines.running_at > hold_until
+        return window == 0 or passes_window(self.accounts, client, n, is_due)
 
     cdef void record_wait(self, WaitingRequest *waiting, WaitReason reason) noexcept:
         """Stores the reason for the slow-request log. Later writes of this turn must queue up."""
         waiting.ref.wait_reason = reason
+        if reason in (WAIT_WRITE_WINDOW, WAIT_UNREAD_OUTPUT):
+            self.overtaken_until = self.deadlines.running_at  # if only through other gateways
         if reason == WAIT_WRITE_WINDOW:
             self.held_clients += 1
         elif reason == WAIT_RANGE_SCANS:
@@ -278,11 +347,13 @@ cdef class WriteScheduler:
         cdef vector[Account *] waiting_accounts
         cdef vector[Refusal] refusals
         cdef int i
-        cdef bint progressed = False
+        cdef bint progressed = self.accounts.pools.grant_waiting()
         cdef uint64_t until = work_clock() + QUEUE_WORK
         # `record_wait` sets `scans_wait` and `held_clients` again for the writes that still wait.
         self.scans_wait = False
         self.accounts.start_turn(waiting_accounts)
+        if not waiting_accounts.empty():
+            self.deadlines.tick()
         self.window_sharers = self.held_clients
         self.held_clients = 0
         for i in range(2):  # reads go first in every other turn, or one side could use all work
@@ -333,11 +404,13 @@ cdef class WriteScheduler:
     cdef bint release_writes(
         self, Account *account, uint64_t until, vector[Refusal] &refusals
     ) except -1:
-        """Runs `release_client` on both queues of writes, starting with the older write."""
-        cdef int first = older_write_queue(account)
-        cdef int second = VALUE_WRITES if first == PLAIN_WRITES else PLAIN_WRITES
+        """Runs `release_client` on all queues of writes, starting with the oldest write."""
+        cdef int queue, first = oldest_write_queue(account)
         cdef bint progressed = self.release_client(account, first, until, refusals)
-        return self.release_client(account, second, until, refusals) or progressed
+        for queue in range(<int> PLAIN_WRITES, <int> QUEUES):
+            if queue != first:
+                progressed |= self.release_client(account, queue, until, refusals)
+        return progressed
 
     cdef bint release_client(
         self, Account *account, int queue, uint64_t until, vector[Refusal] &refusals
@@ -357,12 +430,18 @@ cdef class WriteScheduler:
             # A request whose caller has left is only removed from the queue.
             if self.writers.of(&waiting.ref).alive(&waiting.ref):
                 code = CODE_OK
-                if waiting.needs_estimate and self.charge_estimate(waiting, &code) == STATUS_PAUSED:
-                    # The write stays first in its queue. Its estimate continues in the next
-                    # iteration, unless the client's share of the turn is used up.
-                    self.record_wait(waiting, WAIT_ESTIMATE)
-                    progressed = True
-                    continue
+                if queue != READS and self.is_overdue(account, waiting.arrived_at):
+                    code = CODE_TIMEOUT
+                elif waiting.needs_estimate:
+                    if self.charge_estimate(waiting, &code) == STATUS_PAUSED:
+                        # The write stays first in its queue. Its estimate continues in the next
+                        # iteration, unless the client's share of the turn is used up.
+                        self.record_wait(waiting, WAIT_ESTIMATE)
+                        progressed = True
+                        continue
+                    if code == CODE_OK and self.set_aside(account, queue):
+                        progressed = True
+                        continue
                 # If the first request must go on waiting, so must those after it (invariant 1).
                 if code == CODE_OK and not self.release_request(waiting, queue):
                     break
@@ -386,34 +465,44 @@ cdef class WriteScheduler:
             return True
         cdef uint64_t before = work_done()
         cdef uint64_t started = work_clock()
+        cdef Account *client = self.accounts.of(&waiting.ref)
+        if waiting.response.ticket and client.is_caller_visible:
+            # The wait for a pool says nothing about the cluster, so the timeout starts after it.
+            waiting.deadline = self.deadlines.current()
         # An expired write needs no path of its own: its proposal times out without being sent.
         cdef double deadline = self.deadlines.after_wait(waiting.deadline)
-        # Each result extends `deadline`, so a full write window could hold a write for ever. It
-        # would then undo newer writes that have passed it, long after its caller gave up. So this
-        # wait gets only one more timeout: 7 + 7 s, less a margin of 3
-        # (docs/concepts/failed-writes.md).
-        cdef double hold_until = min(deadline, waiting.deadline + self.deadlines.timeout)
         cdef int64_t response_bytes = waiting.estimate.size.response
+        cdef ResponseMemory memory = SMALL_RESPONSE if waiting.returns_values else NO_VALUES
+        if response_bytes > self.accounts.limits.small:
+            memory = LARGE_RESPONSE
         cdef Write write = Write(
             ref=&waiting.ref,
             kind=waiting.kind,
             position=&waiting.position,
             body=kv_slice(p, n),
             scans=waiting.scans,
-            deadline=deadline,
-            returns_values=waiting.returns_values,
-            reserved_bytes=response_bytes if response_bytes > self.accounts.limits.small else 0,
+            deadline=self.final_deadline(client, deadline, waiting.arrived_at),
+            response_memory=memory,
+            response_bytes=response_bytes,
         )
-        cdef WaitReason reason = self.why_wait(
-            &write, is_first=True, needs_estimate=waiting.needs_estimate, hold_until=hold_until
-        )
+        cdef double hold_until = self.hold_until(deadline, waiting.arrived_at)
+        cdef WaitReason reason = self.why_wait(&write, &waiting.response, hold_until)
         if reason != NO_WAIT:
             self.record_wait(waiting, reason)
             return False
-        self.proposer.add_write(&write)
+        self.propose(&write, waiting.arrived_at)
         # The client moves to the end of the round (invariants 2 and 3).
-        self.accounts.of(&waiting.ref).write_turn = self.accounts.turn
+        client.write_turn = self.accounts.turn
         self.accounts.charge_work(&waiting.ref, work_done() - before, work_clock() - started)
+        return True
+
+    cdef bint set_aside(self, Account *account, int queue) noexcept:
+        """Moves a queue's first write to LARGE_WRITES if its response is large, so that the small
+        ones of its client can pass it. Returns whether it did."""
+        cdef int64_t response_bytes = account.waiting[queue].front().estimate.size.response
+        if account.is_ordered or response_bytes <= self.accounts.limits.small:
+            return False
+        move_first(account.waiting[queue], account.waiting[<int> LARGE_WRITES])
         return True
 
     # --- estimates ------------------------------------------------------------------------------

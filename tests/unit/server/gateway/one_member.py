@@ -108,7 +108,7 @@ class OneMember:
             self.sinks,
             self.own,
             self.freed,
-            Deadlines(self.loop.time, self.loop.call_later, timeout=inf),
+            Deadlines(self.loop.time, self.loop.call_later, timeout=inf, wait_seconds_max=11),
             member=MEMBER,
             incarnation=INCARNATION,
             counters=counters,

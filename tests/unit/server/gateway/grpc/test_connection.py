@@ -114,7 +114,7 @@ def test_unread_shared_messages_are_not_copied(server: Server) -> None:
     for n in range(20):
         writer.send(stream, message(b"%05d" % n * 2000))
         writer.run()
-    assert server.http2.accounts.shared_bytes == 10 * 20 * 10_000
+    assert server.http2.accounts.shared_bytes == 20 * 10_000
     assert server.http2.accounts.out_bytes == 10 * 20 * 5  # only the prefixes are copied
     pair.connection.connection_lost(None)
     assert server.http2.accounts.shared_bytes == 0

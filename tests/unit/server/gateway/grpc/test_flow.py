@@ -9,9 +9,7 @@ import h2.events
 import h2.exceptions
 import pytest
 
-from kvnode.config.memory_plan import GatewayBudget
 from kvnode.server.gateway.grpc.connection import Connection
-from kvnode.server.gateway.memory.accounts import MemoryAccounts
 from tests.fuzz.fuzz_h2 import fuzz, mutate, session
 from tests.support.clients.h2_client import SECOND, SETTINGS_FRAME, Answer, Pair, Server, message
 
@@ -61,7 +59,7 @@ def test_a_paused_transport_gets_no_writes(server: Server) -> None:
     for _ in range(20):
         server.http2.flush()
     assert pair.transport.total == before
-    assert server.http2.accounts.out_bytes <= 700_000
+    assert server.http2.accounts.charged_bytes <= 800_000
     pair.connection.resume_writing()
     pair.run()
     assert [len(m) for m in pair.answers[stream].messages] == [20_000_000]
@@ -106,23 +104,6 @@ def test_a_long_stream_does_not_starve_small_ones(server: Server) -> None:
         waits.append(len(pair.answers[long].data) - before)
     assert max(waits) <= 600_000
     assert len(pair.answers[long].data) > 1_000_000
-
-
-@pytest.mark.parametrize(("watches", "served"), [(1, range(15, 19)), (2, range(13, 15))])
-def test_the_events_of_watches_refuse_no_other_call(watches: int, served: range) -> None:
-    """A watch queues a whole revision, however large. It counts as an eighth of the limit."""
-    server = Server(accounts=MemoryAccounts(GatewayBudget(client=1 << 20)))
-    pair, writer = Pair(server.http2, ack_data=False), Pair(server.http2)
-    for _ in range(watches):
-        pair.open("/t.T/Shared")
-    pair.run()
-    stream = writer.open("/t.T/Shared")
-    for _ in range(24 // watches):
-        writer.send(stream, message(bytes(60_000)))
-    writer.run()
-    assert server.http2.accounts.shared_bytes > 1 << 20
-    calls = [pair.call("/t.T/Echo", message(bytes(60_000))) for _ in range(24)]
-    assert [call.status for call in calls].index(8) in served
 
 
 @pytest.mark.full

@@ -59,6 +59,9 @@ class FakeCall:
     def set_timeout(self, seconds: float) -> None:
         self.timeout = seconds
 
+    def describe_caller(self, is_visible: bool, delay_seconds: float) -> None:
+        self.is_caller_visible = is_visible
+
     def cancel(self) -> None:
         self.cancelled = True
 

@@ -18,7 +18,7 @@ from kvnode.server.gateway.handlers.errors import Refused
 from kvnode.server.gateway.handlers.rpc_table import RPCS
 from kvnode.server.gateway.http.http1 import Http1Connection
 from kvnode.server.gateway.http.json_gateway import PATHS
-from kvnode.server.gateway.memory.accounts import AccountHolder
+from kvnode.server.gateway.memory.pools import PoolNumber
 from tests.support.waiting import async_wait_until
 from tests.unit.server.gateway.http.http_site import (
     ALIVE,
@@ -30,6 +30,7 @@ from tests.unit.server.gateway.http.http_site import (
     parse_response,
     serve,
 )
+from tests.unit.server.gateway.memory.full_pool import fill_pool
 
 
 def test_rpcs_have_http_paths_as_in_etcd() -> None:
@@ -147,18 +148,16 @@ def test_a_chunked_body_is_refused_at_the_cap() -> None:
 def test_a_large_body_waits_while_memory_is_short() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         site.handlers[PUT] = lambda request: rpcpb.PutResponse()
-        other = AccountHolder(site.accounts, lambda: None)
-        other.add(site.accounts.budget.total // 3)
+        other = fill_pool(site.accounts, PoolNumber.REQUESTS)
         large = asyncio.create_task(
             served.ask("POST", "/v3/kv/put", b'{"key":"%s"}' % (b"A" * 1_000_000))
         )
         for _ in range(20):
             assert (await served.ask("POST", "/v3/kv/put", b"{}"))[0] == 200
         assert len(site.calls) == 20
-        while not large.done():
-            site.accounts.tick()
-            await asyncio.sleep(0)
-        assert large.result()[0] == 200
+        other.close()
+        site.accounts.pools.grant_waiting()
+        assert (await large)[0] == 200
 
     serve(case)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import h2.errors
@@ -44,8 +45,12 @@ class Site:
         self, pair: Pair, method: str, target: str, body: bytes = b"", *more: tuple[str, str]
     ) -> Answer:
         stream = pair.open(target, *more, end=not body, method=method, content_type="", te="")
-        pair.send(stream, body, end=bool(body))
         answer = pair.answers[stream]
+        window = partial(pair.client.local_flow_control_window, stream)
+        while body and not answer.over:
+            part, body = body[: window()], body[window() :]
+            pair.send(stream, part, end=not body)
+            await self.until(pair, lambda rest=body: not rest or answer.over or window())
         await self.until(pair, lambda: answer.ended or answer.reset is not None)
         return answer
 
@@ -291,10 +296,10 @@ def test_an_unread_body_is_bounded() -> None:
     async def case(site: Site) -> None:
         pair = site.connect()
         stream = pair.open("/", content_type="")
-        answer = pair.answers[stream]
-        while answer.reset is None:
-            pair.send(stream, b"x" * (1 << 20))
+        while window := pair.client.local_flow_control_window(stream):
+            pair.send(stream, b"x" * window)
             pair.run()
-        assert site.server.http2.accounts.in_bytes == 0
+        assert site.server.http2.accounts.in_bytes < 200_000
+        pair.connection.connection_lost(None)
 
     serve(wait_forever, case)

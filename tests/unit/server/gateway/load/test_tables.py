@@ -40,7 +40,7 @@ def test_watches_and_their_lag() -> None:
         member.run()
         member.ask(Kind.PUT, pb.PutRequest(key=b"k", value=bytes(600_000)))
     rows = {row.name: (row.watches, row.watch_lag) for row in member.report().clients}
-    assert rows == {"reads": (2, 0), "stuck": (1, 5), "app": (0, 0)}
+    assert rows == {"reads": (2, 0), "stuck": (1, 6), "app": (0, 0)}
 
 
 def test_texts_are_short_and_safe_to_print() -> None:

@@ -15,6 +15,7 @@ from kvnode.server.gateway.memory.monitor import (
     MemoryMonitor,
     ProcessMemory,
 )
+from kvnode.server.gateway.memory.pools import PoolNumber
 
 LIMIT = 100 * MIB
 
@@ -84,8 +85,7 @@ def test_idle_connections_make_nobody_wait() -> None:
     accounts = MemoryAccounts(GatewayBudget(LIMIT))
     while accounts.can_connect():
         last = AccountHolder(accounts, lambda: None, 64 * KIB)
-    last.add(MIB)
-    assert not last.wait_if_congested(lambda: None)
+    assert last.reserve(PoolNumber.REQUESTS, MIB, lambda: None).is_granted
 
 
 def test_a_full_gateway_names_the_address_with_the_most_connections(

@@ -65,8 +65,7 @@ def test_unread_output_blocks_no_later_kind(kinds: int) -> None:
     for method, request, count in UNREAD[:kinds]:
         reader.start(method, request, count // kinds)
         reader.member.run()
-    # Only one response of 5 MB may exceed the limit.
-    assert reader.accounts.out_bytes < CLIENT_BYTES + (5 * MIB if kinds == len(UNREAD) else 0)
+    assert reader.accounts.charged_bytes < 2 * CLIENT_BYTES + 5 * MIB  # with one response of 5 MB
     for method, request, _ in UNREAD[kinds:]:
         assert len(reader.read(*reader.start(method, request)).data) > VALUE_BYTES, method
     for method, request in SMALL:
@@ -79,7 +78,7 @@ def test_huge_revisions_of_many_streams_wait() -> None:
     reader.member.run()
     reader.member.call("KV/DeleteRange", pb.DeleteRangeRequest(**ALL).SerializeToString())
     reader.member.run()
-    assert (reader.accounts.out_bytes + reader.accounts.shared_bytes) // (50 * VALUE_BYTES) == 1
+    assert reader.accounts.charged_bytes // (50 * VALUE_BYTES) == 1
 
 
 def test_a_full_watch_keeps_any_requests_for_progress_but_limits_others() -> None:
@@ -116,12 +115,12 @@ def test_the_oldest_range_stream_needs_no_wide_window() -> None:
 
 
 def test_a_burst_of_writes_with_large_responses_takes_turns() -> None:
-    reader = Reader()
+    reader = Reader(total=16 * MIB)
     put = {"request_put": {"key": b"a", "value": bytes(15_000)}}
     txn = pb.TxnRequest(success=[put, {"request_range": {"key": b"k0"}}])
     streams = [reader.start("KV/Txn", txn)[0] for _ in range(55)]
     reader.member.run()
-    assert CLIENT_BYTES // 2 < reader.accounts.out_bytes < CLIENT_BYTES
+    assert MIB < reader.accounts.pools.used_bytes < 2 * MIB
     assert [reader.read(stream).status for stream in streams] == [0] * 55
 
 

@@ -14,11 +14,13 @@ from kvnode.net import native
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.server.gateway.context.cluster_view import ClusterView
 from kvnode.server.gateway.gateway import Gateway
-from kvnode.server.gateway.memory.accounts import AccountHolder
 from kvnode.server.gateway.memory.monitor import MemoryMonitor
+from kvnode.server.gateway.memory.pools import PoolNumber
+from kvnode.server.gateway.memory.stalls import STALL_SWEEPS, StalledClients
 from tests.support.clients.binding import CANCEL, PING, PONG, RECEIVING, put
 from tests.support.in_memory.gateway import Applier, Call, applier, gateway, store
 from tests.support.in_memory.native_client import NativeClient
+from tests.unit.server.gateway.memory.full_pool import fill_pool
 
 __all__ = ["applier", "gateway", "store"]  # fixtures
 LIMITS = Config(max_all_clients_bytes=64 * MIB, max_client_bytes=8 * MIB, gateways=1)
@@ -81,28 +83,48 @@ def test_a_read_waits_without_memory_and_can_be_cancelled(port: Port) -> None:
     second = port.clients[1]
     for client in port.clients:
         port.request(client, 1, Kind.TXN, LIST)
-    for _ in range(100):  # the ceiling rises
-        port.accounts.tick()
-        port.gateway.pump()
-    assert 20 * MIB < port.accounts.out_bytes < 23 * MIB
+    assert 20 * MIB < port.accounts.charged_bytes < 23 * MIB
     assert port.reply_to(second, PING)[4] == RECEIVING  # a PONG would make it send the read again
     cancelled = port.reply_to(second, CANCEL, (1).to_bytes(4, "little"))
     assert native.decode_responses(cancelled, 1)[0][1] == Code.CANCELLED
     assert port.reply_to(second, PING)[4] == PONG
 
 
-@pytest.mark.parametrize(("others_wait", "seconds"), [(False, 60), (True, 10)])
-def test_a_client_that_does_not_read_makes_way(port: Port, others_wait: bool, seconds: int) -> None:
+def test_a_client_that_does_not_read_has_a_minute_if_nobody_waits(port: Port) -> None:
     port.reply_to(port.clients[1], PING)  # so that it is not silent for too long
     started_us = monotonic_us()
-    for client in port.clients[: 1 + others_wait]:
-        port.request(client, 1, Kind.TXN, LIST)
-    port.native.conns.expire(started_us + (seconds - 1) * 1_000_000)
+    port.request(port.clients[0], 1, Kind.TXN, LIST)
+    stalls = StalledClients(port.accounts)
+    for _ in range(59):
+        stalls.sweep()
+    port.native.conns.expire(started_us + 59_000_000)
     assert port.native.conns.connections == 2
-    port.native.conns.expire(monotonic_us() + (seconds + 1) * 1_000_000)
-    assert port.accounts.out_bytes == 0
+    port.native.conns.expire(monotonic_us() + 61_000_000)
+    assert port.accounts.pools.used_bytes == 0
+
+
+def test_a_client_that_does_not_read_makes_way(port: Port) -> None:
+    for client in port.clients:
+        port.request(client, 1, Kind.TXN, LIST)
+    stalls = StalledClients(port.accounts)
+    for _ in range(STALL_SWEEPS):
+        stalls.sweep()
+    assert port.native.conns.connections == 2
+    port.serve_until(lambda: stalls.sweep() or port.native.conns.connections == 1)
     port.gateway.pump()
-    assert (port.accounts.out_bytes > 20 * MIB) == others_wait
+    assert port.accounts.pools.used_bytes > 20 * MIB
+
+
+def test_the_wait_for_memory_is_no_silence(port: Port) -> None:
+    conns = port.native.conns
+    second = port.clients[1]
+    with closing(fill_pool(port.accounts, PoolNumber.RESPONSES)):
+        port.request(second, 1, Kind.RANGE, pb.RangeRequest(key=b"k").SerializeToString())
+        later_us = monotonic_us() + 61_000_000
+        assert conns.expire(later_us) == 1, "only the idle client"
+    port.serve_until(lambda: port.gateway.pump() or second.socket.poll(0))
+    assert conns.expire(later_us + 1) == 0
+    assert conns.expire(later_us + 61_000_000) == 1
 
 
 def test_a_response_above_the_clients_limit_refuses_no_small_call(port: Port) -> None:
@@ -112,17 +134,14 @@ def test_a_response_above_the_clients_limit_refuses_no_small_call(port: Port) ->
     assert port.native.conns.connections == 2
 
 
-def test_the_pieces_of_a_large_request_wait_for_their_turn(port: Port, applier: Applier) -> None:
+def test_the_pieces_of_a_large_request_wait_for_their_memory(port: Port, applier: Applier) -> None:
     client = port.clients[1]
-    with closing(AccountHolder(port.accounts, None)) as hog:
-        hog.add(port.accounts.budget.pools(0)["tight"])
+    with closing(fill_pool(port.accounts, PoolNumber.REQUESTS)):
         message = native.encode_requests(0, 0, [(1, Kind.PUT, 0, put(b"k", bytes(MIB)))])
         for piece in native.split(message):
             client.socket.send(piece)
-        for _ in range(20):
-            port.serve_until(lambda: port.native.sockets.waiting)
-        assert port.accounts.in_bytes - hog.size < 100_000
-        port.accounts.tick()
-        port.serve_until(lambda: port.gateway.paths.proposals.open)
+        port.serve_until(lambda: port.accounts.pools.waiting(PoolNumber.REQUESTS))
+        assert not port.gateway.paths.proposals.open
+    port.serve_until(lambda: port.gateway.paths.proposals.open)
     applier.turn()
     assert client.answer(1).code == Code.OK

@@ -11,10 +11,11 @@ from kvnode.base.system.clock import monotonic_us
 from kvnode.net.native import Opcode, encode_message
 from kvnode.server.gateway.gateway import Gateway
 from kvnode.server.gateway.memory.accounts import AccountHolder
-from kvnode.server.gateway.memory.monitor import MemoryMonitor
+from kvnode.server.gateway.memory.pools import PoolNumber
 from tests.support.clients.zmtp import COMMAND, GREETING, MORE, frame
 from tests.support.in_memory.gateway import Applier, applier, gateway, store
 from tests.support.in_memory.native_client import NativeClient
+from tests.unit.server.gateway.memory.full_pool import fill_pool
 
 __all__ = ["applier", "gateway", "store"]  # fixtures
 
@@ -92,11 +93,9 @@ def port(gateway: Gateway, applier: Applier) -> Iterator[Port]:
 
 
 @pytest.fixture
-def hog(port: Port, monkeypatch: pytest.MonkeyPatch) -> Iterator[AccountHolder]:
-    """Makes memory tight. Only the test's own ticks let a waiting connection go on."""
-    monkeypatch.setattr(MemoryMonitor, "tick", lambda _: None)
-    with closing(AccountHolder(port.accounts, None)) as holder:
-        holder.add(port.accounts.budget.pools(0)["tight"] + 1)
+def hog(port: Port) -> Iterator[AccountHolder]:
+    """Leaves no memory for large requests."""
+    with closing(fill_pool(port.accounts, PoolNumber.REQUESTS)) as holder:
         yield holder
 
 
@@ -188,35 +187,24 @@ def test_input_is_delayed_until_it_has_been_handled(port: Port, place: str) -> N
     port.client.carry_until(lambda: port.native.on_socket() or not sockets.has_delayed_input())
 
 
-def test_a_large_frame_takes_no_turn_from_a_lull(port: Port, hog: AccountHolder) -> None:
-    """A lull resumes many connections. If all could finish, they would exhaust the memory."""
+def test_a_large_frame_keeps_its_memory_until_it_has_been_handled(
+    port: Port, hog: AccountHolder
+) -> None:
+    pools = port.accounts.pools
     sock = port.log_in()
-    port.send(sock, LARGE[:100])
+    message = frame(encode_message(Opcode.TAKEN, bytes(70_000)))
+    port.send(sock, message[:100])
     assert port.native.sockets.waiting
-    size = hog.size
-    hog.add(-size)
-    port.accounts.tick()
+    hog.close()
+    pools.grant_waiting()
     port.native.on_socket()
     assert not port.native.sockets.waiting
-    hog.add(size)
-    port.send(sock, LARGE[100:200])
-    assert port.native.sockets.waiting
-
-
-@pytest.mark.usefixtures("hog")
-def test_a_large_frame_keeps_its_turn_until_it_has_been_handled(port: Port) -> None:
-    first, second = port.log_in(), port.log_in()
-    message = frame(encode_message(Opcode.TAKEN, bytes(70_000)))
-    for sock in (first, second):
-        port.send(sock, message[:100])
-    port.accounts.tick()
-    port.native.on_socket()
-    first.sendall(message[100:])
+    sock.sendall(message[100:])
     port.client.wait_for_router()
     port.native.messages.drain(monotonic_us(), False)
-    assert port.native.sockets.waiting
+    assert pools.used(PoolNumber.REQUESTS) == len(message)
     port.native.on_socket()
-    assert not port.native.sockets.waiting
+    assert pools.used(PoolNumber.REQUESTS) == 0
 
 
 @pytest.mark.usefixtures("hog")

@@ -104,9 +104,9 @@ def test_a_client_with_a_large_backlog_waits(
     for first in range(7, 27, 5):
         client.request(*puts(range(first, first + 5)))
     client.carry_until(lambda: gateway.ports.native.sockets.waiting)
-    assert 5 * MIB < gateway.paths.accounts.in_bytes < 6 * MIB
+    assert 5 * MIB < gateway.paths.accounts.charged_bytes < 10 * MIB
     serve_until(gateway, applier, client, revision=28)
-    assert client.answer(26).code == Code.OK and gateway.paths.accounts.in_bytes < MIB
+    assert client.answer(26).code == Code.OK and gateway.paths.accounts.charged_bytes < MIB
 
 
 def test_an_evicted_backlog_is_dropped(

@@ -6,6 +6,7 @@ from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.base.limits import MIB, OPEN_SCANS_MAX
 from kvnode.proto.rpc_pb2 import TxnResponse
 from tests.oracle.requests import Compact, Compare, Delete, Put, PutBatch, Range, Request, Txn
+from tests.support.clients.h2_client import Pair, message
 from tests.support.in_memory.state_machine import LogMaker
 from tests.unit.server.gateway.one_member import OneMember
 
@@ -96,12 +97,18 @@ def test_a_txn_that_gc_overtakes_fails_as_compacted(txn: Txn) -> None:
 
 def test_a_large_response_is_never_held_whole() -> None:
     member = filled(10, bytes(100_000))
-    call = member.start("KV/Txn", Txn((), (Range(b"a/", b"a0"),) * 20).encode())
-    while member.read():  # nothing is flushed, as if the client did not read
-        pass
-    assert 0 < member.sinks.accounts.out_bytes < 4 * MIB
+    pair = Pair(member.http2, ack_data=False)
+    stream = pair.open("/etcdserverpb.KV/Txn")
+    pair.send(stream, message(Txn((), (Range(b"a/", b"a0"),) * 20).encode()), end=True)
+    pair.run()
     member.run()
-    assert len(call.messages[0]) > 20_000_000
+    assert 0 < member.sinks.accounts.charged_bytes < MIB
+    for window in stream, None:
+        pair.client.increment_flow_control_window(1 << 30, window)
+    while not pair.answers[stream].over:
+        pair.run()
+        member.run()
+    assert len(pair.answers[stream].messages[0]) > 20_000_000
 
 
 def test_writes_with_many_ranges_are_queued_and_puts_pass_them() -> None:

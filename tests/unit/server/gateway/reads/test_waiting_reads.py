@@ -1,12 +1,14 @@
-"""Large reads of many clients wait for memory, and clients that never read block nobody."""
+"""Large reads of many clients wait for memory, and small requests pass them."""
 
 import pytest
 
 from kvnode.base.limits import MIB
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.server.gateway.memory.accounts import MemoryAccounts
+from kvnode.server.gateway.memory.pools import PoolNumber
 from tests.oracle.requests import Put, Range, Txn
 from tests.support.clients.h2_client import Pair, message
+from tests.unit.server.gateway.memory.full_pool import fill_pool
 from tests.unit.server.gateway.one_member import Call, OneMember
 
 ALL_BYTES = 3 * MIB
@@ -44,14 +46,13 @@ def tick_until_done(member: OneMember, calls: list[Call]) -> None:
         if all(call.status == 0 for call in calls):
             return
         assert member.sinks.accounts.has_waiting_requests
-        member.sinks.accounts.tick()
     pytest.fail("the reads never finished")
 
 
 @pytest.mark.parametrize("read", READS)
 def test_a_burst_of_reads_waits(member: OneMember, read: str) -> None:
     calls = start_unread(member, read, 30)
-    assert member.sinks.accounts.out_bytes < ALL_BYTES // 2
+    assert member.sinks.accounts.charged_bytes < ALL_BYTES // 2
     assert member.call("KV/Range", Range(b"small").encode()).status == 0
     for call in calls:
         call.made.resume()
@@ -60,15 +61,8 @@ def test_a_burst_of_reads_waits(member: OneMember, read: str) -> None:
 
 
 @pytest.mark.parametrize("read", READS)
-def test_clients_that_never_read_only_delay_others(member: OneMember, read: str) -> None:
-    start_unread(member, read, 10)
-    method, request = READS[read]
-    tick_until_done(member, [member.start(method, request.encode())])
-
-
-@pytest.mark.parametrize("read", READS)
 def test_small_requests_overtake_their_clients_waiting_read(member: OneMember, read: str) -> None:
-    start_unread(member, "one key", 10)
+    fill_pool(member.sinks.accounts, PoolNumber.CHUNKS)
     pair = Pair(member.http2)
     answers = []
     for method, request in (READS[read], ("KV/Put", Put(b"a", b"b")), ("KV/Range", Range(b"a"))):

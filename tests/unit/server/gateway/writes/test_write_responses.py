@@ -1,16 +1,22 @@
 """A write with a large response waits for memory before it is proposed. Small ones pass it."""
 
+from contextlib import closing
+
 import pytest
 
+from kvnode.base.codes import Grpc
 from kvnode.base.limits import KIB, MIB
 from kvnode.config.memory_plan import GatewayBudget
+from kvnode.server.gateway.http.exchange import COPIES
 from kvnode.server.gateway.memory.accounts import MemoryAccounts
+from kvnode.server.gateway.memory.pools import PoolNumber
 from tests.oracle.requests import Delete, Put, Range, Txn
 from tests.support.clients.h2_client import Pair, message
+from tests.unit.server.gateway.memory.full_pool import fill_pool
 from tests.unit.server.gateway.one_member import OneMember
 
-BUDGET = GatewayBudget(total=16 * MIB, client=16 * MIB)
-POOL_BYTES = BUDGET.pools(0)["responses"]
+BUDGET = GatewayBudget(total=64 * MIB, client=16 * MIB)
+POOL_BYTES = BUDGET.responses
 VALUE = bytes(250 * KIB)
 KEYS = [b"v%d" % n for n in range(4)]
 MARK = Put(b"mark", b"1")
@@ -58,7 +64,7 @@ def test_the_open_writes_return_at_most_one_pool(member: OneMember, name: str) -
     calls = [start(member, write) for _ in range(40)]
     count_proposed(member)
     answered = sum(call.status is not None for call in calls)
-    assert POOL_BYTES // 2 < answered * values * len(VALUE) <= POOL_BYTES
+    assert POOL_BYTES // 2 < COPIES * answered * values * len(VALUE) <= POOL_BYTES
     member.run()
     assert {call.status for call in calls} == {0}
 
@@ -81,24 +87,62 @@ def test_small_responses_of_a_client_say_nothing_about_its_next_ones(member: One
     assert 0 < proposed * len(VALUE) <= POOL_BYTES
 
 
-def test_clients_that_never_read_delay_large_responses_but_cannot_stop_them(
-    member: OneMember,
-) -> None:
+def test_clients_that_never_read_delay_only_large_responses(member: OneMember) -> None:
     write, _ = LARGE["a range"]
     clients = [Pair(member.http2, ack_data=False) for _ in range(40)]
     for client in clients:
         client.send(client.open("/etcdserverpb.KV/Txn"), message(write.encode()), end=True)
         client.run()
-    accounts = member.sinks.accounts
-
-    def wait(ticks: int) -> None:
-        for _ in range(ticks):
-            accounts.tick()
-            member.turn()
-
-    wait(1000)
-    assert POOL_BYTES < accounts.out_bytes <= BUDGET.pools(0)["full"]
-    assert member.call("KV/Txn", SWAP.encode()).status == 0
+    member.run()
     call = start(member, LARGE["one key"][0])
-    wait(200)
+    member.run()
+    assert POOL_BYTES // 2 < member.sinks.accounts.charged_bytes <= POOL_BYTES + 100 * KIB
+    assert member.call("KV/Txn", SWAP.encode()).status == 0
+    assert member.call("KV/Put", Put(b"large", VALUE).encode()).status == 0
+    assert call.status is None
+    for client in clients:
+        client.connection.connection_lost(None)
+    member.run()
     assert call.status == 0
+
+
+def test_a_smaller_response_never_passes_a_larger_one(member: OneMember) -> None:
+    with closing(fill_pool(member.sinks.accounts, PoolNumber.RESPONSES, free=3 * len(VALUE))):
+        larger = start(member, LARGE["a range"][0])
+        member.run()
+        smaller = start(member, LARGE["one key"][0])
+        member.run()
+        assert larger.status is smaller.status is None
+    member.run()
+    assert larger.status == smaller.status == 0
+
+
+def test_a_small_write_passes_a_large_one_of_its_own_connection(member: OneMember) -> None:
+    client = Pair(member.http2)
+    with closing(fill_pool(member.sinks.accounts, PoolNumber.RESPONSES)):
+        streams = [client.open("/etcdserverpb.KV/Txn") for _ in range(2)]
+        for stream, write in zip(streams, [LARGE["one key"][0], SWAP], strict=True):
+            client.send(stream, message(write.encode()), end=True)
+        client.run()
+        member.run()
+        client.run()
+        assert [client.answers[stream].status for stream in streams] == [None, 0]
+
+
+@pytest.mark.parametrize(
+    ("is_visible", "seconds", "status"),
+    [(False, 11, Grpc.OK), (False, 12, Grpc.UNAVAILABLE), (True, 100, Grpc.OK)],
+)
+def test_only_a_write_whose_caller_waits_may_be_overtaken_for_long(
+    member: OneMember, is_visible: bool, seconds: int, status: Grpc
+) -> None:
+    with closing(fill_pool(member.sinks.accounts, PoolNumber.RESPONSES)):
+        call = start(member, LARGE["prev_kv of a put"][0])
+        call.made.describe_caller(is_visible=is_visible, delay_seconds=0)
+        for _ in range(seconds):
+            member.loop.now += 1
+            assert member.call("KV/Put", MARK.encode()).status == 0
+        revision = member.machine.revision
+    member.run()
+    assert call.status == status
+    assert member.machine.revision == revision + (status == Grpc.OK)

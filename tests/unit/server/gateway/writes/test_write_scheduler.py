@@ -15,7 +15,7 @@ from tests.support.clients.h2_client import Pair, message
 from tests.unit.server.gateway.one_member import OneMember
 
 LARGE = Put(b"k", bytes(5000))
-SWAP = Put(b"k", prev_kv=True)
+LARGE_SWAP = Put(b"k", bytes(1_100_000), prev_kv=True)
 
 
 def scans(count: int) -> Txn:
@@ -40,7 +40,8 @@ def branches(success: int, failure: int) -> Txn:
         (MIB, 0, [branches(OPEN_SCANS_MAX - 2, 9), *[scans(1)] * 2], [None, None, "range-scans"]),
         (MIB, 0, [branches(9, OPEN_SCANS_MAX - 2), *[scans(1)] * 2], [None, None, "range-scans"]),
         (MIB, MIB, [LARGE, scans(1), LARGE], [None, "memory-estimate", "earlier-write"]),
-        (MIB, 0, [SWAP] * 4, [None, None, None, "unread-output"]),
+        # Each may return the value that the others store, and the client's share holds 32 MiB.
+        (0, 0, [LARGE_SWAP] * 32, [None] * 31 + ["unread-output"]),
     ],
 )
 def test_the_last_reason_is_logged(

@@ -93,8 +93,8 @@ def test_no_write_is_held_until_its_deadline(
     assert (member.scheduler.held_clients > 0) == is_held
 
 
-@pytest.mark.parametrize(("seconds", "is_held"), [(10, True), (12, False)])
-def test_newer_writes_pass_a_load_for_less_than_15_seconds(
+@pytest.mark.parametrize(("seconds", "is_held"), [(10, True), (11, False)])
+def test_newer_writes_pass_a_load_for_at_most_11_seconds(
     member: OneMember, seconds: int, is_held: bool
 ) -> None:
     """A native caller may have given up at once, and written the same keys again."""
@@ -115,4 +115,4 @@ def test_held_writes_do_not_fill_the_gateway(counters: SharedCounters) -> None:
     member = OneMember(counters=counters, accounts=accounts)
     for _ in range(100):
         member.start("KV/Put", Put(b"k", 8 * VALUE).encode())
-    assert member.scheduler.held_clients and accounts.in_bytes < budget.pools(0)["full"]
+    assert member.scheduler.held_clients and accounts.in_bytes < budget.general
