@@ -2,7 +2,8 @@
 
 The archiver writes a small file of changes every second. In 30 days that would be 2.6 million
 files, each with a request of its own in a restore. Merging leaves about 720. It copies the stored
-bytes as they are, so it needs no private key.
+bytes as they are, so it needs no private key. There is only one level of merging, because further
+levels would only copy the same bytes again.
 
 A merged file is an index in ASCII, an empty line, and then the stored bytes of the small files:
 

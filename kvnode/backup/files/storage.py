@@ -9,6 +9,7 @@ Invariants:
   1. A file only appears under its name once it is complete and durable.
   2. A request to a bucket that stalls or is throttled is reported and repeated. Every request is
      safe to repeat, also in a bucket that replaces no file.
+     A refused write counts as done if the file is there with the same bytes.
   3. A download may take any time while bytes arrive.
 """
 
