@@ -1,6 +1,9 @@
 """Times the README's two commands in a fresh clone of each commit: `make bench-first-run`.
 
 Each clone downloads its packages again. It sees this machine's programs, including a built etcd.
+The commits are measured one after the other, so a shared machine can make one seem 10% slower. To
+check such a result, run tools/build.py in two fresh clones at once, each on its own core and with
+KVNODE_TEST_EXT=0, and compare their CPU times.
 """
 
 from __future__ import annotations

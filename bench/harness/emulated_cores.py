@@ -6,6 +6,8 @@ its serial work runs as if it were spread over all eight cores.
 
 A thread that has used its quota waits for the next period. So only throughput is meaningful, and
 only with many requests in flight.
+
+With cgroup v2, enable the controller first: `echo +cpu > /sys/fs/cgroup/cgroup.subtree_control`.
 """
 
 from __future__ import annotations

@@ -4,8 +4,14 @@ make bench-instructions                                     the working tree aga
 make bench-instructions ARGS="--against main~5 --build main"
 make bench-instructions ARGS="put read --functions 20"
 
-The run fails if a workload takes over 2% more instructions. The counts repeat on a busy machine.
-They include no work of the kernel, no flush and no large database: see docs/internals/measuring.md.
+It needs x86-64, and valgrind 3.19 or newer with its headers. Both builds need the same Python and
+compiler. The members run under callgrind, one thread at a time, on a virtual clock. Totals are
+therefore reproducible within about 0.6%, even on a busy machine, but one process can vary by 5%.
+They also depend on the list of workloads, which decides when each timer fires. For a whole profile
+of the leader, run `callgrind_annotate build/bench/instructions/after/put.n0.gateway`.
+
+The run fails if a workload takes over 2% more instructions.
+The counts include no work of the kernel, no flush and no large database.
 """
 
 from __future__ import annotations

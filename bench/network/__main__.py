@@ -4,8 +4,20 @@
     make bench-network ARGS="--seed 7"                   other scenarios
     make bench-network ARGS="--faults mtu --build main"  one fault, on another build of kvnode
 
-It fails on a late write that breaks the guarantee, and on a repeatable outage of over twice etcd's
-plus 2 s. It needs root. docs/internals/networks.md has the details.
+It needs root, Linux 5.19, iproute2, Go and an otherwise idle machine. Use --jobs 1 on a slow one.
+
+Each fault hits one member, the victim, once as the leader and once as a follower. It runs a third
+time with the timeouts of k3s or OpenShift. A fault lasts 20 to 28 s. Four times a second, each
+member gets a put, a linearizable read and a keep-alive, and it also serves a watch. A call that
+fails or takes over 0.5 s counts as a quarter second of outage. The run fails if:
+
+- an acknowledged write is lost, or a failed write runs 15 s late (with the default timeouts);
+- a member doesn't serve 30 s after the fault;
+- an outage exceeds twice etcd's plus 2 s, in three consecutive runs of the scenario; or
+- under `mtu` with the default timeouts, the other members are out for over 8 s.
+
+The check allows for three differences from etcd: a member needs an open peer port, it starts more
+slowly, and its keep-alives need a quorum. The logs are saved in build/bench/network.
 
 A run without options, or with only --faults, saves its rows for `make bench-publish`.
 """

@@ -1,7 +1,7 @@
 """The faults, and how scenarios are drawn from a seed.
 
 A fault is a function that starts it. The trial ends it: it heals the links, and resumes or starts
-the victim. docs/internals/networks.md describes each.
+the victim.
 """
 
 from __future__ import annotations
@@ -51,6 +51,7 @@ def resets(scene: Scene) -> None:
 
 
 def forgotten(scene: Scene) -> None:
+    """A firewall forgets the victim's connections, and drops their packets. New ones work."""
     scene.set_victims_links(forgotten_before=time.monotonic())
 
 
@@ -59,6 +60,7 @@ def black_hole(scene: Scene) -> None:
 
 
 def mtu(scene: Scene) -> None:
+    """Only the victim's full-sized packets vanish, as with a wrong MTU in a tunnel."""
     scene.set_victims_links(mtu=scene.random.randint(1280, 1480))
 
 
@@ -68,6 +70,7 @@ def one_way(scene: Scene) -> None:
 
 
 def partial(scene: Scene) -> None:
+    """The victim is cut off from one member, but both reach the third."""
     scene.network.set_between([scene.victim], scene.others[:1], loss=1)
 
 
@@ -97,6 +100,7 @@ def restart(scene: Scene) -> None:
 
 
 def closed_port(scene: Scene) -> None:
+    """The victim restarts behind a firewall that lets it dial, but drops the others' dials."""
     scene.network.set_one_way(scene.others, [scene.victim], blocks_dials=True)
     restart(scene)
 

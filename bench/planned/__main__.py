@@ -7,6 +7,14 @@
 It fails on a wrong answer. On kvnode it also fails on a lost lease, an ended watch, a wait of over
 a second, or a failed request. A real learner may refuse requests, and a lock may take longer.
 A second cluster of kvnode, with five members, runs the operations beside an unhealthy member.
+A busy machine can break the limits on waits and leases. A failed run keeps its logs.
+
+The members have mutual TLS and users. They serve four of etcd's Go clients, and on kvnode also a
+native Python client. These put, read and watch keys, compete for a lock, and hold sessions of 2 to
+5 s. The Go clients have their default settings, but they dial a member as soon as it is back.
+Otherwise the operations would outrun gRPC's reconnection backoff. They don't have a learner among
+their endpoints until it is promoted, because it would end their watches. The operator's own
+requests, such as `member add`, are repeated until they succeed, and are not counted.
 """
 
 from __future__ import annotations

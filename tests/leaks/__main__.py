@@ -1,7 +1,15 @@
 """Repeats each event of the soak thousands of times, and fails if a process keeps growing.
 
-It prints the largest growth between the end of the first third and the end of the last.
-docs/internals/leaks.md explains the columns.
+An hour of `make soak` has too few faults to tell a small leak from a process that is warming up.
+So each event runs alone, in three equal rounds. The command fails if a process's memory, Python
+objects, descriptors, threads or mappings grow too much in both the second and the third round.
+With 3,000 events, it finds a leak of 70 bytes per event. It prints the largest growth between the
+end of the first round and the end of the last.
+
+Some growth is no leak. A gateway gains a few MiB per hour through heap fragmentation, and calls
+malloc_trim after 64 MiB of such growth. Consensus grows by up to 10 MiB during a snapshot transfer.
+After a burst of writes, it keeps up to 16 MiB for the next entries. The applier keeps the sessions
+of vanished clients until they are evicted.
 """
 
 import argparse

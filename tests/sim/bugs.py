@@ -5,7 +5,6 @@ those orders, and the scenarios in tests/unit/raft do the same for Raft alone. `
 faults at a bug.
 
 `python -m tests.sim.bugs` prints each bug, the number of seeds it took, and the check that failed.
-docs/internals/simulator.md has the results.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Checks that the simulator sends the inputs that docs/internals/simulator.md claims."""
+"""Checks that the simulator sends the inputs that `effects` claims."""
 
 import pytest
 

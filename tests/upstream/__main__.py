@@ -2,6 +2,13 @@
 
 The run fails if a test fails that tests/upstream/expected_failures.toml doesn't list, or if a
 listed test doesn't fail. Each test's output is kept in build/upstream/SERVER/SUITE/TEST.log.
+
+It needs `ip` and `curl`, and either root or permission to create user namespaces. On two cores, it
+takes about 50 minutes. Run nothing else beside it, because many tests allow only 10 s.
+
+--publish needs a log of every test for both servers, all from the same commit, without uncommitted
+changes. A test that failed unexpectedly may be repeated, but then counts as "passed only when
+repeated".
 """
 
 import argparse

@@ -1,6 +1,5 @@
 """What `make bench-network` counts, and what it fails on."""
 
-import re
 from typing import Any
 
 import pytest
@@ -140,8 +139,6 @@ def test_the_rows_are_published() -> None:
     assert "| `black_hole`: dials | 0 /s | 4 /s |" in page
 
 
-def test_the_pages_have_each_fault_and_each_listed_difference() -> None:
-    page = (ROOT / "docs/internals/networks.md").read_text()
-    assert re.findall(r"\n\| `(\w+)` \|", page) == list(FAULTS)
+def test_the_page_has_each_listed_difference() -> None:
     differences = (ROOT / "docs/reference/etcd.md").read_text()
     assert all(fault.listed_difference in differences for fault in FAULTS.values())
