@@ -1,7 +1,7 @@
 # When a maintainer publishes a release's draft, this uploads its wheels and source package to PyPI,
 # and pushes its image and chart to the repository's container registry. It builds nothing, so users
 # get exactly what the maintainer has reviewed. It needs no stored token.
-# docs/internals/releasing.md has the one-time setup, and says which steps have ever run.
+# docs/internals/releasing.md has the one-time setup.
 name: Publish
 
 on:

@@ -1,5 +1,5 @@
 # Builds a release for both processors, and drafts it if the run is for a tag. Nothing is public
-# until a maintainer publishes the draft. docs/internals/releasing.md says which steps have ever run.
+# until a maintainer publishes the draft. docs/reference/untested.md says which steps have ever run.
 name: Release
 
 on:
