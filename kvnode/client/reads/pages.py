@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 
 from kvnode.base.codes import Grpc
-from kvnode.base.errors import RequestError
+from kvnode.base.errors import RequestError, is_too_large
 from kvnode.base.limits import PAGE_BYTES, PAGE_KEYS_MAX
 from kvnode.client.results import KeyValue, RangeResult
 
@@ -35,9 +35,9 @@ class Pager:
         try:
             page = self._read(start, end, limit=limit)
         except RequestError as error:
-            if error.grpc != Grpc.RESOURCE_EXHAUSTED or limit <= _FIRST_LIMIT:
+            if limit == 1 or not (is_too_large(error) or error.grpc == Grpc.RESOURCE_EXHAUSTED):
                 raise
-            self._limit = _FIRST_LIMIT
+            self._limit = min(limit // 2, _FIRST_LIMIT)
             return self.first_page(start, end)
         if page.more:
             size = sum([len(stored.key) + len(stored.value) for stored in page.kvs])
