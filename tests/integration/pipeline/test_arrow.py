@@ -8,6 +8,7 @@ from dataclasses import make_dataclass
 from decimal import Decimal
 
 import duckdb
+import numpy
 import pandas
 import polars
 import pyarrow as pa
@@ -295,6 +296,8 @@ def objects(values):
         [{"a": make_dataclass("Empty", [])()}, None],
         [2**70, 1],
         [1j, None],
+        [numpy.True_, 2],
+        [{"a": numpy.timedelta64(1, "ns")}, {"b": 1}],
     ],
 )
 def test_objects_that_arrow_would_change(values):
@@ -316,6 +319,9 @@ def test_objects_that_arrow_would_change(values):
         ([{"size": 1}, {"size": 1.5}], '{"size":1}'),
         ([[{"a": 2**70}, "b", math.nan], pandas.NA], f'[{{"a":{2**70}}},"b",null]'),
         ([{}, {"a": 1}], "{}"),
+        ([{"a": numpy.int64(1), "b": numpy.float64(2)}, {"c": 1}], '{"a":1,"b":2.0}'),
+        ([{"a": numpy.array([1, 2]), "b": pandas.NA}, {"c": 1}], '{"a":[1,2],"b":null}'),
+        ([{"a": numpy.True_}, {"a": 2}], '{"a":true}'),
     ],
 )
 def test_objects_that_arrow_keeps(values, text):

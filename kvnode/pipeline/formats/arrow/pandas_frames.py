@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import msgspec
+import numpy
 import pandas  # type: ignore[import-untyped]
 import pyarrow as pa
 
@@ -69,11 +70,22 @@ def _as_json(column: Any) -> pa.Array | pa.ChunkedArray | None:
     """Dicts and lists of different shapes stay unchanged as JSON, if they have only its types."""
     if not any(isinstance(value, dict | list) for value in column):
         return None
-    texts = [None if _is_missing(value) else msgspec.json.encode(value) for value in column]
+    encode = msgspec.json.Encoder(enc_hook=_as_builtin).encode
+    texts = [None if _is_missing(value) else encode(value) for value in column]
     values = (text and msgspec.json.decode(text) for text in texts)
     if not all(map(_is_same, column, values, strict=True)):
         return None
     return pa.json_().wrap_array(pa.array(texts, pa.string()))
+
+
+def _as_builtin(value: Any) -> Any:
+    """Converts the booleans and numbers of NumPy, and missing values. Errors: TypeError."""
+    if _is_missing(value):
+        return None
+    is_numpy = isinstance(value, numpy.generic | numpy.ndarray)
+    if is_numpy and (value.dtype.kind in "biuO" or value.dtype == float):  # a float32 gains digits
+        return value.tolist()
+    raise TypeError
 
 
 def _is_missing(value: Any) -> bool:
@@ -92,6 +104,6 @@ def _is_same(given: Any, converted: Any) -> bool:
         return all(map(_is_same, given, converted, strict=True))
     if isinstance(converted, float) and not pandas.api.types.is_float(given):  # 1 equals 1.0
         return False
-    if isinstance(given, bool):  # True equals 1
-        return given is converted
+    if pandas.api.types.is_bool(given):  # True equals 1
+        return bool(given) is converted
     return bool(given == converted)
