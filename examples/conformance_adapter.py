@@ -91,7 +91,8 @@ class Adapter:
 
     async def view(self, id, mirror, revision):
         mirror = self.mirrors[mirror]
-        await mirror.wait_for_revision(revision)
+        if revision:
+            await mirror.wait_for_revision(revision)
         kvs = [{"key": key, "value": value} for key, value in mirror.items()]
         reply(id, kvs=kvs, revision=mirror.revision, stale=not mirror.connected)
 

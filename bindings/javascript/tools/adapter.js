@@ -76,7 +76,7 @@ const operations = {
   },
   async view({ mirror: id, revision }) {
     const mirror = mirrors.get(id);
-    await mirror.waitForRevision(revision);
+    if (revision) await mirror.waitForRevision(revision);
     const kvs = mirror.snapshot().map(kv => ({ key: base64(kv.key), value: base64(kv.value) }));
     return { kvs, revision: Number(mirror.revision), stale: mirror.stale };
   },

@@ -154,7 +154,10 @@ func watch(ctx context.Context, client *kvnode.Client, c command) error {
 }
 
 func view(ctx context.Context, mirror *kvnode.Mirror, revision int64) (object, error) {
-	err := mirror.WaitForRevision(ctx, revision)
+	var err error
+	if revision != 0 {
+		err = mirror.WaitForRevision(ctx, revision)
+	}
 	stale := mirror.Stale() // before the snapshot, because the mirror may catch up in between
 	values, revision := mirror.Snapshot()
 	kvs := []object{}
