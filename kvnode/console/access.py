@@ -4,6 +4,7 @@ A store refuses a whole range if one key in it is forbidden. So the console read
 a folder that the user's roles cover. The store still checks every request.
 """
 
+import string
 from contextlib import suppress
 from math import inf
 from typing import Any, Literal
@@ -94,7 +95,7 @@ class Access:
         subfolders = set()
         for span in readable + self._writable_parts(readable):
             is_prefix = span != EVERYTHING and span == prefix_range(span.start)
-            names_folder = is_prefix and span.start[-1:].isalnum()
+            names_folder = is_prefix and span.start[-1:] not in string.punctuation.encode()
             granted = as_folder(span.start) if names_folder else span.start
             name, slash, _ = granted.removeprefix(folder).partition(b"/")
             if slash:

@@ -23,6 +23,7 @@ GRANTS = [
         (GRANTS, b"", [b"/"]),
         (GRANTS, b"/", [b"/app/", b"/one/", b"/svc/", b"/team/"]),
         (GRANTS, b"/svc/", []),
+        ([KeySpan(*prefix_range("/café".encode()))], b"/", ["/café/".encode()]),
         (GRANTS, b"/team/", [b"/team/a/"]),
         (GRANTS, b"/team/a/", []),
         (GRANTS, b"/app/", []),
