@@ -109,14 +109,16 @@ func (m *Mirror) Err() error {
 }
 
 // WaitForRevision returns once the mirror has all changes up to a revision, such as that of the
-// caller's own write. It waits through outages. It returns the error of ctx, or ErrClosed.
+// caller's own write. It returns the error of ctx, or ErrClosed. While the mirror is stale it always
+// waits, because a restored store uses its revisions again.
 func (m *Mirror) WaitForRevision(ctx context.Context, revision int64) error {
 	if revision < 0 {
 		return fmt.Errorf("kvnode: the revision %d is negative", revision)
 	}
+	isReached := func() bool { return m.revision >= revision && (m.isCurrent() || m.alive.Err() != nil) }
 	for pause := firstProgressPause; ; pause = min(2*pause, lastProgressPause) {
 		round, cancel := context.WithTimeout(ctx, pause)
-		err := m.waitUntil(round, func() bool { return m.revision >= revision })
+		err := m.waitUntil(round, isReached)
 		cancel()
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return err
@@ -224,6 +226,10 @@ func (m *Mirror) readPages(ctx context.Context) (map[string]string, *pb.Response
 	var first *pb.ResponseHeader
 	for {
 		page, err := m.client.Range(ctx, request)
+		if errors.Is(err, ErrRequestTooLarge) && request.Limit > 1 { // The values fill a response.
+			request.Limit /= 2
+			continue
+		}
 		if err != nil {
 			return nil, nil, err
 		}

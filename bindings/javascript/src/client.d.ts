@@ -132,7 +132,8 @@ export interface Mirror {
   /**
    * Returns once the mirror has all changes up to a revision, such as that of the caller's own
    * write. It is rejected with TIMEOUT after `timeout` ms, which is the client's by default, and
-   * with CANCELLED after a `close`.
+   * with CANCELLED after a `close`. While the mirror is stale it always waits, because a restored
+   * store uses its revisions again.
    */
   waitForRevision(revision: Integer, options?: { timeout?: number }): Promise<void>;
   /** Stops the updates. The mirror keeps its contents, and is stale. */

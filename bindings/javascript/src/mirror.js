@@ -110,7 +110,8 @@ export class Mirror {
         askAfter(Math.min(2 * ms, LAST_PROGRESS_MS));
       }, ms);
     };
-    const reached = this.#waitUntil(() => this.#revision >= wanted, asTimeout(timeout));
+    const isReached = () => this.#revision >= wanted && (!this.stale || this.#closed);
+    const reached = this.#waitUntil(isReached, asTimeout(timeout));
     askAfter(FIRST_PROGRESS_MS);
     await reached.finally(() => clearTimeout(timer));
   }
@@ -201,13 +202,25 @@ export class Mirror {
     const stored = new Map();
     let header;
     for (;;) {
-      const page = await this.#client.request('RANGE', request);
+      const page = await this.#readPage(request);
       header ??= page.header;
       if (page.header.cluster_id !== header.cluster_id) throw new StoreReplacedError();
       for (const { key, value } of page.kvs) stored.set(pack(key), pack(value));
       if (!page.more) return { stored, header };
       request.key = Buffer.concat([page.kvs.at(-1).key, Buffer.of(0)]);
       request.revision = header.revision;
+    }
+  }
+
+  // Lowers the request's limit until the values fit into a response.
+  async #readPage(request) {
+    for (;;) {
+      try {
+        return await this.#client.request('RANGE', request);
+      } catch (error) {
+        if (error.code !== Code.REQUEST_TOO_LARGE || request.limit === 1) throw error;
+        request.limit = Math.floor(request.limit / 2);
+      }
     }
   }
 
