@@ -88,11 +88,16 @@ class ArchiveSource(RecordedPast):
             f"{what}; `kvnode backup list` shows what is there"
         )
 
+    def _point(self, at: RevisionOrTime) -> RestorePoint:
+        if isinstance(at, int):
+            return choose(self._archive, self._timeline, at, keys_only=True)
+        return choose(self._archive, self._timeline, time_ms=to_ms(at), keys_only=True)
+
+    def cluster_id(self, at: RevisionOrTime) -> int:
+        return int(self._point(at).snapshot.cluster, 16)
+
     def excerpt(self, prefix: bytes, first: RevisionOrTime, last: int = 0) -> Excerpt:
-        if isinstance(first, int):
-            point = choose(self._archive, self._timeline, first, keys_only=True)
-        else:
-            point = choose(self._archive, self._timeline, time_ms=to_ms(first), keys_only=True)
+        point = self._point(first)
         if last and not (point.window and last <= point.window.last):
             if not any(window.first <= last <= window.last for window in self._recovery_windows):
                 raise NotArchivedError(f"the archive does not have revision {last}; {SEE_LIST}")

@@ -68,6 +68,10 @@ class RecordedPast(ABC):
     """
 
     @abstractmethod
+    def cluster_id(self, at: RevisionOrTime) -> int:
+        """Returns the ID of the cluster that `excerpt` would read for this revision or time."""
+
+    @abstractmethod
     def excerpt(self, prefix: bytes, first: RevisionOrTime, last: int = 0) -> Excerpt:
         """Loads a prefix as it was at `first`, and at each later revision up to `last`.
 

@@ -44,10 +44,11 @@ class Scope:
             patterns = [*map(as_optional, given), *self._required.relative_to(self.prefix)]
             self.exclusions = Exclusions(self.prefix, patterns)
 
-    def check_cluster(self, store: Client | RecordedPast) -> None:
+    def check_cluster(self, *states: State) -> None:
         """Raises PipelineError if the environment is for another cluster."""
         if self._environment:
-            self._environment.check_cluster(store)
+            for store, revision in states:
+                self._environment.check_cluster(store, revision)
 
     def require_matches(self, *states: State) -> None:
         """Raises OptionError if a pattern matches no noted or stored key, and none of the source.

@@ -1,6 +1,8 @@
 """The flags that choose an environment of .kvnode.yml, and what commands take from it."""
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from kvnode.cli.fault import EXIT_ARGS, Fault
@@ -48,6 +50,21 @@ def maybe_environment(args: Args, **file_options: Any) -> Environment | None:
     if args.env_dir is not None:
         raise Fault("--env-dir needs --env", EXIT_ARGS, "name the environment with --env NAME")
     return None
+
+
+@contextmanager
+def without_allow_links() -> Iterator[None]:
+    """Gives another remedy for a link, in a command that lacks --allow-links."""
+    from kvnode.pipeline import OptionError, PipelineError
+    from kvnode.pipeline.source.finding.search import ALLOW_LINKS
+
+    try:
+        yield
+    except PipelineError as error:
+        if ALLOW_LINKS not in error.flag_text:
+            raise
+        text = error.flag_text.replace(ALLOW_LINKS, "name its target, or replace it with a copy")
+        raise (OptionError if isinstance(error, OptionError) else PipelineError)(text) from None
 
 
 def patterns_to_exclude(args: Args, prefix: bytes, *states: State) -> list[bytes]:

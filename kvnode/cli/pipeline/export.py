@@ -13,6 +13,7 @@ from kvnode.cli.pipeline.environment_flags import (
     TARGET_ENVIRONMENT_FLAGS,
     maybe_environment,
     patterns_to_exclude,
+    without_allow_links,
 )
 from kvnode.cli.pipeline.flags import (
     EXACT,
@@ -48,6 +49,7 @@ from kvnode.cli.pipeline.resources import open_cluster_or_archive
     *ARCHIVE_FLAGS,
 )
 @rare_garbage_collection()
+@without_allow_links()
 def export(args: Args) -> None:
     """Writes the keys under a prefix to a file, or prints them.
 

@@ -14,6 +14,7 @@ from kvnode.cli.pipeline.environment_flags import (
     TARGET_ENVIRONMENT_FLAGS,
     maybe_environment,
     patterns_to_exclude,
+    without_allow_links,
 )
 from kvnode.cli.pipeline.flags import TARGET_FLAGS, WHEN_HELP, WRITE_FLAGS, folder
 from kvnode.cli.pipeline.resources import open_cluster
@@ -35,6 +36,7 @@ _ALLOW_EMPTY = switch("allow-empty", "Let a source without any key prune the who
         metavar="HEX",
     ),
 )
+@without_allow_links()
 def revert(args: Args) -> None:
     """Undoes the changes of a revision, by writing a new one.
 
@@ -89,6 +91,7 @@ def _parse_revisions(text: str) -> range:
     _ALLOW_EMPTY,
     *ARCHIVE_FLAGS,
 )
+@without_allow_links()
 def rollback(args: Args) -> None:
     """Returns a prefix to an earlier revision or time, by writing a new revision.
 

@@ -97,7 +97,7 @@ def plan(
         skip_existing=skip_existing, skip_invalid=skip_invalid, check_atomic=check_atomic
     )
     if isinstance(source, Environment):
-        source.check_cluster(client)
+        source.check_cluster(client, revision)
     shape = shape_of(exact, lists, json_depth)
     source, options = resolve(
         source, prefix=prefix, prune=prune, override=override, schema=schema, shape=shape

@@ -67,7 +67,7 @@ def _join_steps(earlier: Record, later: Record) -> Record:
 
 def read_steps(
     past: Client | RecordedPast,
-    revisions: Revisions,
+    ranges: list[range],
     target: Target,
     only_key: bytes,
     progress: Progress,
@@ -78,7 +78,6 @@ def read_steps(
 
     The digest includes excluded keys, so that --exclude can be added to a printed undo.
     """
-    ranges = _ranges(revisions)
     ends = [end for span in ranges for end in (span[0], span[-1])]
     first, last = min(ends), max(ends)
     if first < 1:
@@ -129,7 +128,7 @@ def read_steps(
     return SourceContents(records, notes=warnings.lines()), digest
 
 
-def _ranges(revisions: Revisions) -> list[range]:
+def as_ranges(revisions: Revisions) -> list[range]:
     """Returns one or more ranges, each with at least one revision."""
     ranges = []
     is_many = isinstance(revisions, Iterable) and not isinstance(revisions, range | str | bytes)

@@ -15,7 +15,7 @@ from kvnode.pipeline.errors import OptionError, PipelineError, check_when
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.planning.comparison import Comparison, Target
 from kvnode.pipeline.planning.plans import Operation, Plan, with_checked_case
-from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
+from kvnode.pipeline.planning.reversal import Reversal, Revisions, as_ranges, read_steps
 from kvnode.pipeline.planning.rollback import Rollback
 from kvnode.pipeline.prefix_counts import empty_prefix, prefix_hint, require_matches
 from kvnode.pipeline.recorded_past import RecordedPast
@@ -51,7 +51,7 @@ def plan_rollback(
             "a rollback needs a --prefix, and a revision or a time for --at; "
             "`kvnode history` lists the revisions"
         )
-    scope.check_cluster(client)
+    scope.check_cluster((client, 0), (archive or client, to))
     past = read_keys(Store(archive or client, revision=to), exclusions, prefix, progress)
     scope.require_matches((client, 0), (archive or client, to))
     operation = Operation(
@@ -66,6 +66,7 @@ def plan_rollback(
         hint = prefix_hint(client, prefix)
         rollback.warnings.append(
             f"there is no key under {printable(prefix)} to roll back"
+            + (", apart from any excluded ones" if exclusions.patterns else "")
             + (f", but {hint}" if hint else "; a rollback works on a folder, and not on one key")
         )
     return rollback
@@ -129,10 +130,11 @@ def plan_revert(
     if key and (prefix or environment):
         raise OptionError("give either a key, or a prefix or an environment, but not both")
     scope = Scope(prefix, exclude, environment)
-    scope.check_cluster(client)
+    ranges = as_ranges(revisions)
+    scope.check_cluster((client, 0), (archive or client, ranges[0][0]))
     has_ended = cache(lambda lease: client.time_to_live(lease).ttl < 0)
     target = Target(scope.prefix, scope.exclusions, False, False, has_ended=has_ended)
-    steps, actual_digest = read_steps(archive or client, revisions, target, as_bytes(key), progress)
+    steps, actual_digest = read_steps(archive or client, ranges, target, as_bytes(key), progress)
     if digest is not None and not actual_digest.matches(digest, client.store_identity()):
         raise PipelineError(
             "the digest differs, so this undo was made for another cluster or another change; "

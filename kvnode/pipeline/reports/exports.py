@@ -46,7 +46,7 @@ from kvnode.sidecar.variables import name_change_warnings
 
 _GET_ROWS = "`kvnode get {prefix} --prefix --print-value-only > rows.jsonl`"
 FORMATS = ("jsonl", "yaml", "json", "env", "properties", "files")
-_TABLE_FORMATS = ("csv", "tsv", "parquet", "xlsx")
+_TABLE_FORMATS = ("csv", "tsv", "parquet", "xlsx", "xls", "ods")
 _FILE_NAME_BYTES_MAX = 255
 
 
@@ -103,7 +103,7 @@ def export(
         shape = combine(environment.options.shape, shape)
     if keep_names and format != "env":
         raise OptionError("--keep-names needs --format env")
-    scope.check_cluster(client)
+    scope.check_cluster((client, revision))
     contents = read_store(Store(client, revision=revision), scope.exclusions, prefix, progress)
     scope.require_matches((client, 0), (client, revision))
     pages = _with_progress(contents.records, progress)

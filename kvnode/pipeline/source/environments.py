@@ -18,9 +18,17 @@ from dataclasses import replace
 from typing import Any
 
 from kvnode.base.errors import command_line_text
+from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder
-from kvnode.pipeline.errors import OptionError, PipelineError, SourceError, one_line, place
+from kvnode.pipeline.errors import (
+    OptionError,
+    PipelineError,
+    SourceError,
+    check_when,
+    one_line,
+    place,
+)
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.finding.folder_options import check_confined, with_folder_options
@@ -45,7 +53,7 @@ class Environment:
     `plan` and `validate` take the layers, the prefix and the options from it. An argument that
     contradicts it is an OptionError. Patterns to exclude add up, and each limit on deletes applies.
     `export`, `plan_revert` and `plan_rollback` take it as their `environment`. If it has a
-    `cluster-id`, all of them raise PipelineError on another cluster.
+    `cluster-id`, all of them raise PipelineError on another cluster, or on its backup archive.
 
     name: its name in the file.
     directory: the directory of the file.
@@ -91,6 +99,7 @@ class Environment:
             environment=name,
             layers=own.layers,
             may_prune=own.prune is not False and self.prefix not in self._neighbours.values(),
+            may_override=own.override is not False,
             max_deletes=own.max_deletes,
             cluster_id=own.cluster_id,
             root=root,
@@ -110,12 +119,19 @@ class Environment:
             raise self._other_prefix()
         return prefix
 
-    def check_cluster(self, store: Client | RecordedPast) -> None:
-        """Raises PipelineError if it states another cluster. A backup archive is none."""
+    def check_cluster(self, store: Client | RecordedPast, at: When = 0) -> None:
+        """Raises PipelineError if it states another cluster. `at` is where an archive is read."""
         stated = self.options.cluster_id
-        if stated is None or not isinstance(store, Client):
+        if stated is None:
             return
-        if (actual := store.store_identity().cluster_id) != stated:
+        if isinstance(store, RecordedPast):
+            if (actual := store.cluster_id(check_when("revision", at))) != stated:
+                raise PipelineError(
+                    f"the environment {self.name} is for the cluster {stated:x}, but the backup is "
+                    f"of the cluster {actual:x}; check --archive and --timeline. If a restore has "
+                    "changed the ID since, give --prefix in place of --env"
+                )
+        elif (actual := store.store_identity().cluster_id) != stated:
             raise PipelineError(
                 f"the environment {self.name} is for the cluster {stated:x}, but this one has the "
                 f"ID {actual:x}; check --endpoints and the context. A restore can change a "

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from kvnode.pipeline.errors import Problem, place
 from kvnode.pipeline.formats.reading import Allowance
+from kvnode.pipeline.keys import printable
 from kvnode.pipeline.selection import OPTIONAL, nothing_selected
 from kvnode.pipeline.source.contents import SourceContents
 from kvnode.pipeline.source.finding.listing import Listing, list_files
@@ -14,7 +15,7 @@ from kvnode.pipeline.source.ignoring import ignore_pattern
 from kvnode.pipeline.source.options import NO_OPTIONS, OPTIONS_FILE, STDIN, Files, ReadOptions
 from kvnode.pipeline.source.parsed_files import parse_files
 from kvnode.pipeline.source.parsing.file_parser import EXTRACT_ROWS
-from kvnode.pipeline.source.problems import FatalProblem
+from kvnode.pipeline.source.problems import FatalProblem, SourceFile, check_problems, fatal_at
 from kvnode.pipeline.source.stages import Part, collect, finish
 
 _NO_KEYS = "it has no keys, as after a failed command, so repair it"
@@ -49,6 +50,7 @@ def read_files(files: Files, options: ReadOptions) -> SourceContents:
 
     problems += _files_of_other_profiles(readable)
     contents = finish(collected, options, allowance, problems)
+    check_problems([*_missed_by_profile(contents, collected.files, options)], skip_invalid=False)
     return replace(
         contents,
         paths=[os.path.realpath(path) for path in listing.paths if path != STDIN],
@@ -75,6 +77,28 @@ def _files_of_other_profiles(files: list[Found]) -> Iterator[Problem]:
                 "don't name it, or add that profile to --documents"
             )
             yield FatalProblem(found.path, 0, reason)
+
+
+def _missed_by_profile(
+    contents: SourceContents, files: list[SourceFile], options: ReadOptions
+) -> Iterator[Problem]:
+    """The pattern application-dev/pw is meant for the key that the file gives as application/pw."""
+    exclusions = options.exclusions()
+    starts = {
+        file.number: options.prefix + os.fsencode(file.stem)
+        for file in files
+        if file.profile and file.name and (file.shape or NO_OPTIONS).file_names is not False
+    }
+    for record in contents.records if starts and exclusions.patterns else ():
+        if (start := starts.get(record.file)) and record.key not in exclusions:
+            suffix = os.fsencode(f"-{files[record.file].profile}")
+            excluded = start + suffix + record.key.removeprefix(start)
+            if excluded in exclusions:
+                reason = (
+                    f"{printable(excluded)} is excluded, but a profile's file has the keys of its "
+                    f"base file; add a pattern that matches {printable(record.key)}"
+                )
+                yield fatal_at(files, record, reason)
 
 
 def _is_empty_table(part: Part) -> bool:

@@ -144,6 +144,12 @@ class Options(NamedTuple):
         below = os.path.relpath(folder or os.curdir, self.directory)
         return "" if below == os.curdir else f"{below}/"
 
+    def starts_of(self, folder: str) -> list[str]:
+        """Like `start_of`, for each of the folder's written and real paths that is below it."""
+        real = Options(path=os.path.join(os.path.realpath(self.directory), OPTIONS_FILE))
+        starts = dict.fromkeys((self.start_of(folder), real.start_of(os.path.realpath(folder))))
+        return [start for start in starts if not start.startswith(os.pardir + "/")]
+
     def as_written(self) -> dict[str, Any]:
         """Returns the options that are set, named as in the file."""
         written: dict[str, Any] = msgspec.to_builtins(self.shape)
@@ -170,7 +176,7 @@ class ReadOptions:
     only_layers_override: with `override`, a key that one file, or the tables of one layer, give
         twice is still an error.
     prune: the keys that the source lacks will be deleted.
-    may_prune: whether the environment allows the caller to ask for that.
+    may_prune, may_override: whether the environment allows the caller to ask for that.
     check_row_count: gets the number of rows that a file declares, before they are read.
     checks_files: parse a file even if it is stored as one value.
     schema, schema_name: the validator of a JSON Schema or None, and where it is from.
@@ -191,6 +197,7 @@ class ReadOptions:
     only_layers_override: bool = False
     prune: bool = False
     may_prune: bool = True
+    may_override: bool = True
     skip_existing: bool = False
     skip_invalid: bool = False
     check_row_count: Callable[[int], None] | None = None
@@ -213,6 +220,12 @@ class ReadOptions:
     def own_exclude(self) -> tuple[bytes, ...]:
         """All spellings of `folder_patterns`."""
         return tuple(each for pattern in self.folder_patterns for each in pattern.spellings)
+
+    @property
+    def remove_or_override(self) -> str:
+        """The advice for a key that is given twice."""
+        way = "--override" if self.may_override else "`override: true` in the environment"
+        return f"remove one, or let the later one win with {way}"
 
     def exclusions(self) -> Exclusions:
         """Returns all patterns to exclude. None of them has noted a match yet."""

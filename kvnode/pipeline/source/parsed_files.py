@@ -29,7 +29,6 @@ from kvnode.pipeline.source.parsing.table_hints import with_table_hint
 from kvnode.pipeline.source.problems import (
     JOIN_LISTS,
     PROBLEM_BYTES,
-    REMOVE_OR_OVERRIDE,
     SourceFile,
     given_twice,
 )
@@ -170,7 +169,7 @@ def _parse(
         is_section = bool(earlier.value) and (earlier.kind is MAP or is_numbered)
         if options.override and not (is_section or options.only_layers_override):
             continue
-        advice = _MERGE_SECTIONS if is_section else REMOVE_OR_OVERRIDE
+        advice = _MERGE_SECTIONS if is_section else options.remove_or_override
         if earlier.kind is LIST and later.kind is LIST:
             advice = JOIN_LISTS
         first, second = file.place(earlier, with_column=True), file.place(later, with_column=True)

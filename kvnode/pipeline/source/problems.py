@@ -11,7 +11,6 @@ from kvnode.pipeline.source.options import Shape
 
 PROBLEM_BYTES = 170
 """What a problem costs of the `Allowance`. It stays in memory, however short its line was."""
-REMOVE_OR_OVERRIDE = "remove one, or let the later one win with --override"
 JOIN_LISTS = "lists are never joined, so move all items into one of them"
 _EXCERPT_CHARACTERS = 64 << 10
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
 
-from kvnode.client.recipes.key_codec import TOP, Codec
+from kvnode.client.recipes.key_codec import TOP
 from kvnode.pipeline.errors import Problem
 from kvnode.pipeline.formats import tree
 from kvnode.pipeline.formats.detection import SETTINGS
@@ -117,7 +117,9 @@ def collect(
     records = sorter.finish()
     problems = [problem for part in parts for problem in part.problems]
     lists = (item for part in parts for item in part.lists)
-    problems += duplicates.problems(lists, [part.file for part in parts])
+    problems += duplicates.problems(
+        lists, [part.file for part in parts], options.remove_or_override
+    )
     return Collected(parts, records, problems, duplicates.overridden, duplicates.restated)
 
 
@@ -132,7 +134,7 @@ def finish(
     if options.override:
         combined = _merge_parts(collected, options, allowance)
     else:
-        combined = _join_parts(collected, options.layout.codec)
+        combined = _join_parts(collected, options)
     problems = [*other_problems, *collected.problems, *combined.problems]
     check_problems(problems, options.skip_invalid)
 
@@ -226,11 +228,11 @@ def _add_valid(
     return invalid
 
 
-def _join_parts(collected: Collected, codec: Codec) -> _Combined:
+def _join_parts(collected: Collected, options: ReadOptions) -> _Combined:
     """Without --override, the parts stand side by side, and must not overlap."""
     parts, files = collected.parts, collected.files
     outline = union([outline for part in parts for outline in part.outlines])
-    problems = [*collisions.values_at_folders(outline, collected.records, files, codec)]
+    problems = [*collisions.values_at_folders(outline, collected.records, files, options)]
     trees = [
         document.tree for part in parts for document in part.documents if document.root.is_document
     ]

@@ -123,7 +123,7 @@
   repair: rm c/loop
   expected: {a/b: x}
 
-- advice: if you trust the source, add --allow-links
+- advice: if you trust it, add --allow-links
   files: {c/a.env: b=x}
   prepare: mkdir c/d && for n in $(seq 20); do ln -s d c/$n; done
   arguments: c

@@ -300,3 +300,30 @@ def test_a_command_never_falls_back_to_the_cluster(
     assert run(["history", flag, f"--endpoints={node.endpoint}"]) != 0
     assert reason in capfd.readouterr().err
     assert run(["history", f"--endpoints={node.endpoint}"]) == 0
+
+
+def test_an_environment_refuses_the_archive_of_another_cluster(
+    client: Client, archive: Archive, kvnode: Command, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    first = client.put("/shop/a", "1").revision
+    recording = Recording(archive, "0001-c", client, ms(0))
+    second = client.put("/shop/a", "2").revision
+    recording.catch_up(ms(1))
+    folder = tmp_path_factory.mktemp("config")
+    ids = {"archived": "c", "live": f"{client.store_identity().cluster_id:x}"}
+    environments = {
+        name: {"layers": ["a.yml"], "prefix": "/shop/", "cluster-id": id}
+        for name, id in ids.items()
+    }
+    (folder / ".kvnode.yml").write_text(json.dumps({"environments": environments}))
+    (folder / "a.yml").write_text("a: 2")
+
+    for words in ["export"], ["diff"], ["rollback", f"--at={first}"], ["revert", str(second)]:
+        printed = kvnode(
+            *words, "--env=live", f"--env-dir={folder}", status=2 if "diff" in words else 1
+        )
+        assert "the backup is of the cluster c;" in printed
+    assert stored(client) == {"/shop/a": "2"}
+    assert "1 exported" in kvnode("export", "--env=archived", f"--env-dir={folder}", "--at", at(1))
+    kvnode("rollback", "--prefix=/shop/", f"--at={first}")
+    assert stored(client) == {"/shop/a": "1"}

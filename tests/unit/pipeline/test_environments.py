@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvnode import pipeline
-from kvnode.cli.main import load
+from kvnode.cli.main import load, run
 from kvnode.pipeline import Environment, Files, OptionError, SourceError, sorter
 from tests.support.files.pipeline_sources import write_files
 
@@ -361,3 +361,69 @@ def test_environments_on_different_clusters_may_share_keys() -> None:
     for wrong in "production", "0", 1 << 64, "1" + "f" * 16, ["a"], True:
         define_clusters(wrong, "1")
         assert "cluster-id must be an ID" in refusal()
+
+
+@pytest.mark.parametrize("link", ["link", "config/link"])
+def test_the_patterns_above_a_folder_also_hold_through_a_link(link: str) -> None:
+    write_files("config/a/b", {"db.yml": "{host: a, pw: hunter2}", "key.yml": "a: hunter2"})
+    write_files("config", {".kvnode.yml": "{ignore: [/a/b/key.yml], exclude: [a/b/db/pw]}"})
+    os.symlink(os.path.abspath("config/a/b"), link)
+    assert pipeline.validate(link).excluded == [b"db/pw"]
+    assert keys(Files(link)) == {"db/host": "a"}
+    assert keys(Files(f"{link}/db.yml")) == {"host": "a"}
+
+
+def test_the_patterns_above_a_layer_also_hold_through_a_link() -> None:
+    write_files("config/a/b", dict.fromkeys(("one.yml", "two.yml"), "a: hunter2"))
+    write_files("config/a", {".kvnode.yml": "ignore: [one.yml]", "b/web.yml": "port: 1"})
+    os.symlink("a/b", "config/link")
+    define({"ignore": ["/a/b/two.yml"]}, layers=["base", "link"])
+    assert keys() == {"web/port": "1"}
+
+
+@pytest.mark.parametrize("text", ["port: 443", "{a: 1, a: 2}", "port: {a: 1}"])
+def test_an_error_offers_override_only_if_the_environment_allows_it(text: str) -> None:
+    write_files("config", {"prod/web.yml": text})
+    define(override=False)
+    assert "--override" not in refusal()
+    assert "`override: true`" in refusal()
+    define(override=True)
+    assert keys()
+
+
+@pytest.mark.parametrize("command", ["export", "revert 2", "rollback --at 2"])
+def test_a_command_without_allow_links_does_not_offer_it(
+    command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    define()
+    os.chdir("other")
+    os.symlink("../config", "link")
+    assert run([*command.split(), "--env=p", "--env-dir=link"]) == 1
+    printed = capsys.readouterr().err
+    assert "link: a link leads out" in printed and "--allow-links" not in printed
+
+
+@pytest.mark.parametrize(
+    ("in_folder", "named"),
+    [
+        ({"web.yml": "db: {pw: default}"}, {"prod.properties": "db.pw=real"}),
+        ({"web.properties": "db.pw=default"}, {"prod.yml": "db: {pw: real}"}),
+        ({"web.yml": "admins: [ann]"}, {"prod.properties": "admins[0]=bob"}),
+    ],
+)
+def test_a_named_layer_is_refused_for_a_folders_path_in_springs_spelling(
+    in_folder: dict[str, str], named: dict[str, str]
+) -> None:
+    write_files("config/defaults", in_folder)
+    write_files("config", named)
+    define(layers=["defaults", *named])
+    assert "its keys would not meet those of config/defaults/web." in refusal()
+
+
+@pytest.mark.parametrize("pattern", ["optional:application-dev/pw", "optional:*-dev/**"])
+def test_a_pattern_with_the_name_of_a_profiles_file_publishes_no_secret(pattern: str) -> None:
+    write_files("config/base", {"application.yml": "a: 1", "application-dev.yml": "pw: hunter2"})
+    define(documents=["dev"], exclude=[pattern])
+    assert "add a pattern that matches /p/application/pw" in refusal()
+    define(documents=["dev"], exclude=[pattern, "application/pw"])
+    assert keys() == {"application/a": "1", "web/port": "443"}

@@ -111,8 +111,8 @@ def _options_above(folder: str, finder: FileFinder, options: ReadOptions) -> Ite
     has_options = os.path.lexists(own_path)
     for above in _folders_above(folder):
         # Above its directory, an environment takes over from the other options.
-        is_replaced = root is not None and root.start_of(above).startswith(os.pardir + "/")
-        if root and not root.start_of(above):
+        is_replaced = root is not None and not root.starts_of(above)
+        if root and "" in root.starts_of(above):
             continue
         for path in map(os.path.relpath, options_files(above)):
             if os.path.basename(path) != OPTIONS_FILE:
@@ -137,11 +137,14 @@ def _options_above(folder: str, finder: FileFinder, options: ReadOptions) -> Ite
 
 
 def _folders_above(folder: str) -> Iterator[str]:
-    """Ends at the top of the git repository."""
-    above = Path(os.path.abspath(folder))
-    while above != above.parent and not os.path.exists(above / ".git"):
-        above = above.parent
-        yield str(above)
+    """Yields those above its written path and above its real one, within the git repository."""
+    seen = set()
+    for above in Path(os.path.abspath(folder)), Path(os.path.realpath(folder)):
+        while above != above.parent and not os.path.exists(above / ".git"):
+            above = above.parent
+            if (real := os.path.realpath(above)) not in seen:
+                seen.add(real)
+                yield str(above)
 
 
 def _read_above(path: str, finder: FileFinder) -> OptionsFile:
@@ -184,9 +187,10 @@ def _patterns_to_exclude(options: ReadOptions, files: Files) -> Iterator[FolderP
     for folder, (*parents, own) in options.folders.items():
         stems = [*_stems_of_named_settings(folder, options, files)]
         for parent in parents:
-            start = parent.start_of(folder)
+            starts = parent.starts_of(folder)
+            paths = [start + stem for start in starts for stem in stems]
             for pattern in as_patterns(parent.shape.exclude):
-                shorter = below(pattern, start, *stems, *(start + stem for stem in stems))
+                shorter = below(pattern, *starts, *stems, *paths)
                 yield FolderPattern(parent.directory, [as_optional(pattern), *shorter])
         for pattern in as_patterns(own.shape.exclude):
             shorter, optional = below(pattern, *stems), as_optional(pattern)

@@ -121,10 +121,10 @@ def _folder(options: Sequence[Options], flags: tuple[str, ...], top: _Folder | N
     outer = [
         (parents[parent.path], start)
         for parent in above
-        for start in (parent.start_of(own.directory), "")  # with the folder's path, and without
+        for start in (*parent.starts_of(own.directory), "")  # with the folder's path, and without
     ]
     if top:
-        outer.append((top.rules, top.options.start_of(own.directory)))
+        outer += [(top.rules, start) for start in top.options.starts_of(own.directory)]
     rules = IgnoreRules(own.shape.ignore + flags, outer)
     return _Folder(own, rules, parents, FileOptions(own, top.file_options if top else None))
 

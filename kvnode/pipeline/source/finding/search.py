@@ -55,6 +55,7 @@ _JOB_FILE = re.compile(
 """Spark, Hadoop and Dask write these beside the parts of a table. _temporary/ has uncommitted rows.
 """
 _SUBMODULE_PATH = re.compile(rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)')
+ALLOW_LINKS = "if you trust it, add --allow-links"
 _VISITS_MAX = 20  # links to links could otherwise multiply a few files without bound
 
 
@@ -298,8 +299,7 @@ class FileFinder:
         if self._visits[real_path] > _VISITS_MAX and not self._any_links:
             self.refuse(
                 path,
-                f"links lead here more than {_VISITS_MAX} times; "
-                "if you trust the source, add --allow-links",
+                f"links lead here more than {_VISITS_MAX} times; {ALLOW_LINKS}",
             )
             return False
         return True
@@ -310,7 +310,7 @@ class FileFinder:
         inside = next((folder for folder in (target, *target.parents) if folder in roots), None)
         if self._any_links or (inside and ".git" not in target.relative_to(inside).parts):
             return True
-        self.refuse(path, "a link leads out of the source; if you trust it, add --allow-links")
+        self.refuse(path, f"a link leads out of the source; {ALLOW_LINKS}")
         return False
 
 

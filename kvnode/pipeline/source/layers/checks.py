@@ -73,18 +73,18 @@ def check_named_files(merged: Merged, files: Sequence[SourceFile]) -> Iterator[P
     if not named:
         return
     by_stem: dict[str, Layer] = {}
-    by_path: dict[Parts, Layer] = {}  # by each path that it sets, without its file's name
+    by_path: dict[bytes, Layer] = {}  # by each path that it sets, without its file's name
     for layer in filter(lambda layer: layer.place, merged.layers):
         by_stem.setdefault(PurePath(files[layer.file].path).stem, layer)
         for entry in layer.values:
             parts = entry.path.parts[len(layer.place) :]
-            by_path |= {parts[:end]: layer for end in range(1, len(parts) + 1)}
+            by_path |= {_dotted(parts[:end]): layer for end in range(1, len(parts) + 1)}
     for layer in named:
         file = files[layer.file]
         paths = [entry.path.parts for entry in layer.values]
         other = by_stem.get(PurePath(file.path).stem)
         if not other or any(parts[: len(other.place)] == other.place for parts in paths):
-            other = next((by_path[parts] for parts in paths if parts in by_path), None)
+            other = next((by_path[path] for path in map(_dotted, paths) if path in by_path), None)
         if other:
             reason = (
                 f"its keys would not meet those of {files[other.file].path}, which start with "
@@ -93,6 +93,11 @@ def check_named_files(merged: Merged, files: Sequence[SourceFile]) -> Iterator[P
                 f"`file-names: false` in {OPTIONS_FILE}"
             )
             yield file.fatal(FormatError(0, reason))
+
+
+def _dotted(parts: Parts) -> bytes:
+    """Returns a path as a properties file writes it, so that `db.pw` meets `db: {pw: x}`."""
+    return setting_of(b".".join(parts))
 
 
 def check_references(

@@ -12,11 +12,11 @@ from kvnode.pipeline.formats.reading import Allowance
 from kvnode.pipeline.formats.tree import Node
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.source.contents import Record
+from kvnode.pipeline.source.options import ReadOptions
 from kvnode.pipeline.source.outline import Outline
 from kvnode.pipeline.source.problems import (
     JOIN_LISTS,
     PROBLEM_BYTES,
-    REMOVE_OR_OVERRIDE,
     SourceFile,
     fatal_at,
     given_twice,
@@ -59,11 +59,12 @@ class Duplicates:
         return later
 
     def problems(
-        self, lists: Iterable[tuple[bytes, Node]], files: Sequence[SourceFile]
+        self, lists: Iterable[tuple[bytes, Node]], files: Sequence[SourceFile], remedy: str
     ) -> Iterator[Problem]:
         """Yields a problem for each record that was dropped, and for each repeated list.
 
         lists: the numbered lists by their keys. The items of two would be mixed, field by field.
+        remedy: the usual advice for a key that is given twice.
         """
         first: dict[bytes, Node] = {}
         repeated = []
@@ -76,7 +77,7 @@ class Duplicates:
         for earlier, later in self._pairs:
             if later.key.startswith(items):
                 continue
-            file, advice = files[later.file], REMOVE_OR_OVERRIDE
+            file, advice = files[later.file], remedy
             if file.is_table:
                 advice = f"add a field to --key-template, {advice}"
             elif file.format in detection.SETTINGS and earlier.value == later.value == b"[":
@@ -86,10 +87,10 @@ class Duplicates:
 
 
 def values_at_folders(
-    outline: Outline, records: Iterable[Record], files: Sequence[SourceFile], codec: Codec
+    outline: Outline, records: Iterable[Record], files: Sequence[SourceFile], options: ReadOptions
 ) -> Iterator[Problem]:
     """Refuses `db: off` beside `db: {port: 80}`, of which no reader could build a tree."""
-    keys = outline.leaves & outline.folders
+    keys, codec = outline.leaves & outline.folders, options.layout.codec
     values: dict[bytes, Record] = {}
     for record in records if keys else ():
         if record.key in keys:
@@ -98,7 +99,7 @@ def values_at_folders(
             names = _names(values[key], codec)
             if key in outline.paths and _names(record, codec)[: len(names)] != names:
                 continue  # such as /api/users beside /api
-            what, advice = f"the name {printable(key)}", REMOVE_OR_OVERRIDE
+            what, advice = f"the name {printable(key)}", options.remove_or_override
             first, second = sorted((values.pop(key), record), key=attrgetter("file"))
             yield fatal_at(files, second, _given_twice(what, first, second, advice, files))
 
