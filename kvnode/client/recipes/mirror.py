@@ -29,7 +29,14 @@ from weakref import WeakSet
 
 from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Kind
-from kvnode.base.errors import CallerError, CompactedError, StoreReplacedError, UnavailableError
+from kvnode.base.errors import (
+    CallerError,
+    CompactedError,
+    RequestError,
+    StoreReplacedError,
+    UnavailableError,
+    is_too_large,
+)
 from kvnode.client.arguments import public
 from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.concurrency.threads import in_thread
@@ -44,7 +51,7 @@ from kvnode.client.resource import AsyncResource
 from kvnode.client.results import Event, Header, KeyValue
 
 PAGE_KEYS = 1000
-"""Keys per request while reading the range."""
+"""Keys per request while reading the range, unless their values are too large for a response."""
 PAUSE_SECONDS = 5.0
 """The pause after an error. Even a refusal is retried, because permissions may be restored."""
 CACHE_WAIT_SECONDS = 5.0
@@ -269,7 +276,8 @@ class AsyncMirror(MirrorView, AsyncResource):
             mirror.wait_for_revision(client.put("/shop/vat", "21").revision)
 
         revision: any revision of the store, even one that changed no key with the mirror's prefix.
-        timeout: how many seconds to wait, also during an outage. None uses the client's timeout.
+        timeout: how many seconds to wait. None uses the client's timeout. A mirror that is not
+            connected always waits, because a restored store uses its revisions again.
 
         Errors: TimeoutError. CallerError if the mirror is closed before it shows the revision.
         """
@@ -295,10 +303,12 @@ class AsyncMirror(MirrorView, AsyncResource):
             if self._watch is not None and self._watch.connected:
                 # Each event that the watch has delivered was applied in the same turn of the loop.
                 self._revision = max(self._revision, self._watch.revision)
-            if self._revision >= revision and not self._stale:  # a cache may be of another history
+            is_closed = self._task is None or self._task.done()
+            # The contents of a cache, or from before an outage, may be of another history.
+            if self._revision >= revision and not self._stale and (self.connected or is_closed):
                 return
             self._link.check_open()
-            if self._task is None or self._task.done():
+            if is_closed:
                 raise CallerError(f"the mirror is closed, so it can't reach revision {revision}")
             await wait_next(self._advanced)
 
@@ -380,11 +390,18 @@ class AsyncMirror(MirrorView, AsyncResource):
         key = self._key
         revision = 0  # the first page fixes it
         headers: list[Header] = []
+        limit = PAGE_KEYS
         while True:
             body = range_request(
-                key, self._range_end, limit=PAGE_KEYS, revision=revision, metadata=True
+                key, self._range_end, limit=limit, revision=revision, metadata=True
             )
-            page = await self._link.request(Kind.RANGE, body, timeout)
+            try:
+                page = await self._link.request(Kind.RANGE, body, timeout)
+            except RequestError as error:
+                if limit == 1 or not is_too_large(error):
+                    raise
+                limit //= 2
+                continue
             stored.update((kv.key, kv) for kv in page.kvs)
             headers.append(page.header)
             revision = headers[0].revision
@@ -476,13 +493,17 @@ class AsyncMirror(MirrorView, AsyncResource):
 
 
 class _MirrorWatch(AsyncWatch):
-    """Sets `advanced` at each progress notification."""
+    """Sets `advanced` once it is connected, and at each progress notification."""
 
     def __init__(
         self, stream: WatchStream, key: bytes, range_end: bytes, start: int, advanced: asyncio.Event
     ) -> None:
         super().__init__(stream, key, range_end, start, metadata=True)
         self._advanced = advanced
+
+    def _on_created(self, revision: int) -> None:
+        super()._on_created(revision)
+        self._advanced.set()
 
     def _on_progress(self, revision: int) -> None:
         super()._on_progress(revision)

@@ -81,6 +81,8 @@ def test_a_wait_outlasts_an_outage(server: Target, compacts: bool) -> None:
             writer.compact(revision)
         with pytest.raises(TimeoutError):
             mirror.wait_for_revision(revision, timeout=0.02)
+        with pytest.raises(TimeoutError):  # a restored store may have used that revision again
+            mirror.wait_for_revision(mirror.revision, timeout=0.02)
         with TcpProxy(server.port, port=port):
             mirror.wait_for_revision(revision)
             assert mirror["/outage/a"] == str(compacts).encode()
