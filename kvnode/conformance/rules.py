@@ -160,6 +160,7 @@ class Rule(Enum):
         number=8,
     )
     MIRROR_LIST = Quotation("Mirrors", "Read all further pages at the first page's", number=1)
+    MIRROR_PAGE = Quotation("Mirrors", "After REQUEST_TOO_LARGE, ask for fewer keys.", number=1)
     MIRROR_WHOLE = Quotation("Mirrors", "Apply the events of a revision together", number=2)
     MIRROR_AGAIN = Quotation(
         "Mirrors", "After a compaction or a replaced store, list the keys again", number=3
@@ -173,6 +174,7 @@ class Rule(Enum):
     MIRROR_PROGRESS = Quotation(
         "Mirrors", "send progress requests on the watch's stream until it is reached", number=5
     )
+    MIRROR_STALE_WAIT = Quotation("Mirrors", "Keep waiting while the mirror is stale", number=5)
     NO_SESSION = Quotation("Sessions", "A write without a session (sequence 0) must not be resent.")
     NUMBERING = Quotation(
         "Sessions", "The client numbers each session's writes 1, 2, 3, and so on.", number=1

@@ -260,6 +260,12 @@ BUGS = {
     "does not wait for a revision": Bug(
         "mirror/own-write", Rule.MIRROR_WAIT, "this.#revision >= wanted", "true"
     ),
+    "trusts the revision of a stale mirror": Bug(
+        "mirror/stale-wait", Rule.MIRROR_STALE_WAIT, "!this.stale || this.#closed", "true"
+    ),
+    "gives up on a page that is too large": Bug(
+        "mirror/large-values", Rule.MIRROR_PAGE, "request.limit === 1", "true"
+    ),
     "asks for progress only once": Bug(
         "mirror/other-keys",
         Rule.MIRROR_PROGRESS,

@@ -8,7 +8,7 @@ from base64 import b64decode
 from collections.abc import Sequence
 from time import monotonic
 
-from kvnode.base.codes import Kind
+from kvnode.base.codes import Code, Kind
 from kvnode.conformance import faults
 from kvnode.conformance.adapter import Reply, to_json
 from kvnode.conformance.faults import OneTimeFault, is_response
@@ -28,6 +28,8 @@ from kvnode.proto.rpc_pb2 import RangeRequest
 
 MANY_KEYS = 2500
 """kvnode's clients list these in three pages."""
+PAGE_KEYS_MAX = 3
+"""So many keys fit into a response in the case of large values."""
 POLL_SECONDS = 0.02
 ALL_WATCHES = -1
 """The watch ID in the response to a progress request."""
@@ -64,6 +66,14 @@ async def changed_while_listing(trial: Trial) -> None:
                 if read.key > trial.prefix and not read.revision:
                     raise Violation(trial.rule, "a page with a revision", frame.only(request))
     await mirror.view(revision)
+
+
+async def large_values(trial: Trial) -> None:
+    """A page of more than a few keys is refused, as if their values filled a response."""
+    await trial.connect(Rule.MIRROR_PAGE)
+    trial.inject(faults.when(_asks_for_a_large_page, faults.refuse(Code.REQUEST_TOO_LARGE)))
+    mirror = await _TrialMirror(trial).open({b"%d" % number: b"large" for number in range(10)})
+    await mirror.view()
 
 
 async def whole_revisions(trial: Trial) -> None:
@@ -120,6 +130,20 @@ async def outage(trial: Trial) -> None:
     await mirror.wait_until(stale=False)
 
 
+async def stale_wait(trial: Trial) -> None:
+    """During an outage, the program waits for a revision that the mirror has already shown."""
+    await trial.connect(Rule.MIRROR_STALE_WAIT)
+    mirror = await _TrialMirror(trial).open({b"a": b"1"})
+    with disconnected(trial):
+        await mirror.wait_until(stale=True)
+        waiting = mirror.request_view(max(mirror.states))
+        await mirror.view()  # by now, the binding has begun to wait
+    view = await trial.reply(waiting)
+    mirror.check(view)
+    if view.get("stale"):
+        raise Violation(trial.rule, "a view after the outage", "a stale one")
+
+
 async def no_quorum(trial: Trial) -> None:
     """The only running member answers heartbeats, but can't know whether keys have changed."""
     await trial.connect(Rule.MIRROR_STALE)
@@ -174,6 +198,14 @@ async def _follows_replaced_store(trial: Trial, **header: int) -> None:
         trial.inject(drop_responses(lambda item: _has_events_up_to(item, revision)), until_listed)
     await mirror.view(revision)
     await mirror.view(await mirror.write({b"later": b"3"}))
+
+
+def _asks_for_a_large_page(message: Message) -> bool:
+    bodies = [item.body for item in message.frame.requests if item.kind == Kind.RANGE]
+    return any(
+        read.range_end and not read.count_only and not 0 < read.limit <= PAGE_KEYS_MAX
+        for read in map(RangeRequest.FromString, bodies)
+    )
 
 
 def _is_unrequested_progress(item: ResponseItem) -> bool:
