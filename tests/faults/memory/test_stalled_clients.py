@@ -27,7 +27,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow(seconds=20)
 
 MB = 1_000_000
-LIMIT = 64 * MIB
+LIMIT = 128 * MIB
 LARGE_RESPONSE = request_of("txn with list", 8 * MB)  # oversized, so one fills its pool
 LARGE_REQUEST = request_of("put", crowd.PUT_BYTES)
 CAP_SECONDS = 11
@@ -43,17 +43,19 @@ def answered(node: Node, protocol: str, request: Request) -> bool:
 
 @pytest.mark.parametrize("protocol", stalled.PROTOCOLS)
 def test_stalled_clients_make_way(tmp_path: Path, protocol: str) -> None:
-    with bounded(tmp_path, LIMIT, 8 * MB, frozen=5) as node, ExitStack() as stack:
+    is_json = protocol in ("json", "websocket")  # then the request is oversized too
+    uploads = {"grpc": 4, "native": 20}.get(protocol, 1)
+    with bounded(tmp_path, LIMIT, 8 * MB, frozen=1 + uploads) as node, ExitStack() as stack:
         stack.enter_context(stalled.freeze(node, protocol, LARGE_RESPONSE))
-        is_json = protocol in ("json", "websocket")  # then the request is oversized too
-        for _ in range(1 if is_json else 4):
-            stack.enter_context(stalled.freeze(node, protocol, LARGE_REQUEST))
         time.sleep(CAP_SECONDS + 2)
         assert ended(node) == 0, "nobody has waited"
         assert answered(node, "grpc", LARGE_RESPONSE)
         assert ended(node) == 1
-        assert answered(node, "json" if is_json else "grpc", LARGE_REQUEST)
-        assert ended(node) > 1
+        for _ in range(uploads):
+            stack.enter_context(stalled.freeze(node, protocol, LARGE_REQUEST))
+        wait_until(
+            lambda: answered(node, "json" if is_json else "grpc", LARGE_REQUEST) and ended(node) > 1
+        )
 
 
 def test_paused_streams_outlast_stalled_responses(tmp_path: Path) -> None:
@@ -107,7 +109,7 @@ def test_small_calls_pass_a_waiting_upload(blocked: tuple[Node, ExitStack]) -> N
 def write_of(wait: str, key: bytes) -> Request:
     """Returns a write that must wait for the memory of its request, or of its response."""
     if wait == "request":
-        return Request(Kind.PUT, pb.PutRequest(key=key, value=bytes(150_000)))
+        return Request(Kind.PUT, pb.PutRequest(key=key, value=bytes(400_000)))
     operations = [{"request_put": {"key": key}}, LARGE_RESPONSE.message.success[1]]
     return Request(Kind.TXN, pb.TxnRequest(success=operations), LARGE_RESPONSE.keys)
 
@@ -133,6 +135,10 @@ def test_no_write_runs_after_its_caller_may_have_left(
         half_closed.shutdown(socket.SHUT_WR)
         earlier = stalled.encode("json", write_of(wait, b"earlier"))
         send("pipelined", "json", earlier).shutdown(socket.SHUT_WR)
+        if wait == "request":  # native uploads wait only once the general memory is a quarter full
+            for _ in range(16):
+                stack.enter_context(stalled.freeze(node, "native", LARGE_REQUEST))
+            time.sleep(1)
         binding = stack.enter_context(closing(Binding(node.endpoint)))
         binding.hello()
         kind, message, _ = write_of(wait, b"native")

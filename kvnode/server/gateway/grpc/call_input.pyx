@@ -47,7 +47,7 @@ from kvnode.server.gateway.grpc.stream_state cimport (
     starts_with,
 )
 from kvnode.server.gateway.memory.accounts cimport REFUSE
-from kvnode.server.gateway.memory.pools cimport REQUESTS, Pool
+from kvnode.server.gateway.memory.pools cimport MEDIUM, REQUESTS, Pool
 from kvnode.server.gateway.metering.load_meter cimport name_client
 
 from kvnode._core.shared import metrics
@@ -264,7 +264,9 @@ cdef class CallInput:
         self.accounts.maybe_measure()
         # The inflated message has no reservation, and may be added to the pool (`needs_pool`).
         cdef Pool *pool = &self.accounts.pools.table[<int> REQUESTS]
-        if pool.used > pool.capacity or self.accounts.for_request(stream.account) == REFUSE:
+        cdef Pool *medium = &self.accounts.pools.table[<int> REQUESTS + <int> MEDIUM]
+        cdef bint is_full = pool.used + medium.used > pool.capacity + medium.capacity
+        if is_full or self.accounts.for_request(stream.account) == REFUSE:
             return self.streams.refuse_for_memory(stream)
         try:
             # One byte above the limit shows that the message is too large, so it stops there.

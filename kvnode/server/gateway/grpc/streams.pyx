@@ -69,6 +69,7 @@ from kvnode.server.gateway.memory.accounts cimport (
 )
 from kvnode.server.gateway.memory.pools cimport (
     CHUNKS,
+    JSON_CHUNKS,
     OVERSIZED,
     POOLS,
     RESPONSES,
@@ -660,6 +661,8 @@ cdef class Streams(CallTransport):
         if stream.output_phase == COVERING:
             if stream.is_paused or not self.may_claim(stream, pool, awaited_bytes):
                 return False
+            if account.copies and pool == CHUNKS:
+                pool = JSON_CHUNKS
             if output.owner != NULL:
                 # It may add to its queued chunks if that needs no wait (invariant 5).
                 is_same_pool = output.pool == self.pools.pool_for(pool, size) == CHUNKS

@@ -209,7 +209,7 @@ class Exchange:
             self._unsent_bytes += COPIES * size
             self.holder.add_unsent(COPIES * size)
             return
-        pool = PoolNumber.CHUNKS if is_stream else PoolNumber.RESPONSES
+        pool = PoolNumber.JSON_CHUNKS if is_stream else PoolNumber.RESPONSES
         memory = self.holder.take(pool, COPIES * size)
         memory.set_awaited(True)
         self._responses.append(memory)

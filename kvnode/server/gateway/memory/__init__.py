@@ -7,7 +7,7 @@ docs/internals/memory.md has the rules, and config/memory_plan the sizes.
 - An *account* counts the memory that the gateway holds for one client. A client is a connection, or
   a call made inside the process. To *charge* bytes is to add them to an account.
 - A message is *large* above 64 KiB. It needs a *reservation* in a *pool*, which is *granted* in the
-  order of arrival. A message is *oversized* if it needs more than half of its pool.
+  order of arrival. *Medium* and *oversized* messages have pools of their own.
 - All else is *general memory*: calls, watches, small messages, and what the transports hold.
 - A *slot* is a connection's permission to have one unary call open.
 - The gateway is *overloaded* while its requests in execution take so much that it reads no client.

@@ -41,7 +41,15 @@ from kvnode.server.gateway.context.request_handle cimport (
     SMALL_RESPONSE,
     WORST_CASE,
 )
-from kvnode.server.gateway.memory.pools cimport CHUNKS, OVERSIZED, POOLS, REQUESTS, RESPONSES, fits
+from kvnode.server.gateway.memory.pools cimport (
+    CHUNKS,
+    MEDIUM,
+    OVERSIZED,
+    POOLS,
+    REQUESTS,
+    RESPONSES,
+    fits,
+)
 from kvnode.server.gateway.metering.load_meter cimport UNBOUND, name_client
 
 from kvnode._core.shared import metrics, refusals
@@ -83,6 +91,11 @@ cdef int count_source(dict connections, AccountHolder holder, int sign) except -
     else:
         del connections[holder.source]
     return 0
+
+
+cdef inline int response_pool(Pools pools, const RequestHandle *ref) noexcept:
+    """Returns the pool of a write's reservation. Worst cases never delay medium responses."""
+    return RESPONSES if ref.reserved_in == WORST_CASE else pools.pool_for(RESPONSES, ref.reserved)
 
 
 cdef class MemoryAccounts:
@@ -197,7 +210,7 @@ cdef class MemoryAccounts:
     @property
     def excess_bytes(self) -> int:
         """By how much the charges exceed the sum, without the oversized messages. For tests."""
-        pooled = sum([self.pools.used(pool) for pool in range(<int> OVERSIZED)])
+        pooled = sum([self.pools.used(pool) for pool in self.pools.capacities()])
         general = self.limits.general - self.room + self.general_bytes()
         return max(general + pooled - self.limits.total, 0)
 
@@ -386,7 +399,7 @@ cdef class MemoryAccounts:
         has_other_streams = pool == CHUNKS and not account.copies
         if holdings.claimed[pool + <int> OVERSIZED] and not has_other_streams:
             return False
-        return holdings.claimed[pool] < self.share_of(pool)
+        return holdings.claimed[pool] + holdings.claimed[pool + <int> MEDIUM] < self.share_of(pool)
 
     cdef bint reserve_response(
         self, Reservation *reservation, Account *account, int64_t size
@@ -552,7 +565,9 @@ cdef class MemoryAccounts:
     cdef bint has_spare_for(self, Account *account, uint64_t size) noexcept:
         """Whether a write can reserve this much for its response without delaying anybody."""
         size = with_copies(account, min(size, <uint64_t> self.limits.total))
-        if self.pools.pool_for(RESPONSES, size) != RESPONSES:
+        # Without a leader they stay open for seconds, and reads must still find room.
+        cdef int64_t worst_cases = self.table[NODE_ACCOUNT].holdings.claimed[<int> RESPONSES]
+        if 4 * (worst_cases + <int64_t> size) > 3 * self.pools.table[<int> RESPONSES].capacity:
             return False
         return self.pools.has_spare(RESPONSES, size) and self.may_claim(account, RESPONSES)
 
@@ -590,7 +605,7 @@ cdef class MemoryAccounts:
         cdef Holdings *owner = holdings_of(
             self.table[NODE_ACCOUNT] if ref.reserved_in == WORST_CASE else account
         )
-        cdef int pool = self.pools.pool_for(RESPONSES, ref.reserved)
+        cdef int pool = response_pool(self.pools, ref)
         owner.claimed[pool] += reserved
         owner.granted += reserved
         self.pools.add(pool, reserved)
@@ -610,7 +625,7 @@ cdef class MemoryAccounts:
         """
         cdef Account *account = self.of(ref)
         cdef int64_t needed = with_copies(account, size)
-        cdef int pool = self.pools.pool_for(RESPONSES, ref.reserved)
+        cdef int pool = response_pool(self.pools, ref)
         cdef bint is_foreseen = needed <= ref.reserved + self.limits.small
         if is_foreseen and ref.reserved_in in (LARGE_RESPONSE, WORST_CASE):
             self.pools.take(reservation, holdings_of(account), pool, min(needed, ref.reserved))

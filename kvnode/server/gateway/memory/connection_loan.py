@@ -5,7 +5,6 @@ large message. Each pool keeps a half, which fits any message that is not oversi
 """
 
 from kvnode.server.gateway.memory.accounts import AccountHolder, MemoryAccounts, PoolMemory
-from kvnode.server.gateway.memory.pools import PoolNumber
 
 
 class ConnectionLoan:
@@ -16,22 +15,15 @@ class ConnectionLoan:
 
     def update(self) -> bool:
         """Take or return the loan as needed. Return whether another connection is covered."""
-        budget = self.accounts.budget
-        if self.accounts.fixed_bytes < budget.general_connections:
+        if self.accounts.fixed_bytes < self.accounts.budget.general_connections:
             if self.holder is not None:
                 self.holder.close()
                 self.holder = None
             return True
         if self.holder is None:
             self.holder = AccountHolder(self.accounts, None)
-            capacities = {
-                PoolNumber.REQUESTS: budget.requests,
-                PoolNumber.SORTS: budget.sorts,
-                PoolNumber.RESPONSES: budget.responses,
-                PoolNumber.CHUNKS: budget.chunks,
-            }
             self.halves = [
                 self.holder.reserve(pool, capacity // 2, None)
-                for pool, capacity in capacities.items()
+                for pool, capacity in self.accounts.pools.capacities().items()
             ]
         return all(half.is_granted for half in self.halves)

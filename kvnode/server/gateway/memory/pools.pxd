@@ -6,16 +6,19 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libcpp.map cimport map as ordered_map
 from libcpp.vector cimport vector
 
-# The number of a pool. The oversized messages of each have a pool too, at its number + OVERSIZED.
+# The number of a pool. Its oversized and medium messages have pools of their own, at its number
+# plus OVERSIZED or MEDIUM.
 cpdef enum PoolNumber:
     REQUESTS  # large requests that are arriving
     SORTS  # the sort entries of sorted reads
     RESPONSES  # large responses that are held whole
     CHUNKS  # the current chunks of lists and watches
     OVERSIZED
+    MEDIUM = 8
+    JSON_CHUNKS = 11  # each client has a copy of its own, so they would crowd out other chunks
 
 cdef enum:
-    POOLS = 8  # with those for oversized messages
+    POOLS = 12
 
 # What one client has in the pools, in bytes.
 cdef struct Holdings:
@@ -37,6 +40,7 @@ cdef struct Waiter:
 
 cdef cppclass Pool:
     int64_t capacity
+    int64_t medium_below  # the size from which a message is not medium; 0 if none is
     int64_t used
     ordered_map[uint64_t, Waiter] queue  # by ticket
 
@@ -55,7 +59,11 @@ cdef class Pools:
     cdef public object request_turn
 
     cdef inline int pool_for(self, int pool, int64_t size) noexcept:
-        return pool + <int> OVERSIZED if size > self.table[pool].capacity // 2 else pool
+        if size < self.table[pool].medium_below:
+            return pool + <int> MEDIUM
+        if size > self.table[pool].capacity // 2:
+            return pool % <int> OVERSIZED + <int> OVERSIZED
+        return pool
     cdef inline bint has_spare(self, int pool, int64_t size) noexcept:
         return self.table[pool].queue.empty() and fits(&self.table[pool], size)
 

@@ -6,6 +6,9 @@ So a message reserves all that it needs at once. If its pool lacks room, or othe
 reservation gets a ticket, and waits in the pool's queue. `grant_waiting` serves that queue from the
 front. A smaller message never passes a larger one, so nobody starves.
 
+Three slow clients with 30 MB each would then stop every value of 100 kB for an hour. So half of the
+memory for requests, and for responses, is a pool for *medium* messages, which holds 16 or more.
+
 A message that needs most of its pool would stop all later ones until the pool is nearly empty. So
 one that needs more than half is *oversized*, and goes to a second pool without any capacity. An
 empty pool admits any message, so oversized ones pass one at a time, and delay only each other.
@@ -24,6 +27,9 @@ Invariants:
 from cython.operator cimport dereference
 from libc.string cimport memset
 
+cdef enum:
+    MEDIUM_MESSAGES_MIN = 16
+
 
 cdef class Pools:
     """The pools of a gateway, with the sizes of its GatewayBudget.
@@ -33,12 +39,20 @@ cdef class Pools:
 
     def __cinit__(self, budget not None):
         self.table.resize(POOLS)
-        self.table[<int> REQUESTS].capacity = budget.requests
+        for pool, capacity in (REQUESTS, budget.requests), (RESPONSES, budget.responses):
+            self.table[<int> pool].capacity = capacity // 2
+            self.table[<int> pool].medium_below = capacity // 2 // MEDIUM_MESSAGES_MIN
+            self.table[<int> pool + <int> MEDIUM].capacity = capacity // 2
         self.table[<int> SORTS].capacity = budget.sorts
-        self.table[<int> RESPONSES].capacity = budget.responses
-        self.table[<int> CHUNKS].capacity = budget.chunks
+        self.table[<int> CHUNKS].capacity = budget.chunks * 2 // 3
+        self.table[<int> JSON_CHUNKS].capacity = budget.chunks // 3
         self.callbacks = {}
         self.request_turn = lambda: None
+
+    def capacities(self) -> dict:
+        """Returns the capacity in bytes of each pool that has one, by its number."""
+        capacities = [self.table[pool].capacity for pool in range(<int> POOLS)]
+        return {pool: capacity for pool, capacity in enumerate(capacities) if capacity}
 
     def used(self, int pool) -> int:
         """Returns the granted bytes of the pool with this number."""

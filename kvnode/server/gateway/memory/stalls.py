@@ -7,7 +7,8 @@ same pool. The rule is the same on every port, and needs nothing from a protocol
 A connection has *stalled* if it has moved less than STALL_BYTES in STALL_SWEEPS, while only its
 client could free the memory. Time is counted in sweeps, so a pause of the gateway is one second.
 
-The largest go first. A paused watch holds little, and survives unless such streams fill their pool.
+The largest go first. A paused watch or list holds little, so it is disconnected only if the stalled
+clients together have a quarter of that memory.
 """
 
 import fcntl
@@ -18,7 +19,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from kvnode._core.shared.refusals import report_ended_client
-from kvnode.server.gateway.memory.accounts import AccountHolder, MemoryAccounts
+from kvnode.server.gateway.memory.accounts import GENERAL, AccountHolder, MemoryAccounts
+from kvnode.server.gateway.memory.pools import PoolNumber
 
 SWEEP_SECONDS = 1.0
 STALL_SWEEPS = 10
@@ -69,10 +71,19 @@ class StalledClients:
                 for holder, stall in self.stalls.items()
                 if stall.sweeps[pool] >= STALL_SWEEPS
             }
+            if 4 * sum(stalled.values()) < self._stream_bytes(pool):
+                continue
             largest = max(stalled.values(), default=0)
             for holder, size in stalled.items():
                 if size >= largest // 2:
                     self._disconnect(holder)
+
+    def _stream_bytes(self, pool: int) -> int:
+        """Return the unread output in the memory that paused streams use, and 0 for other pools."""
+        if pool == GENERAL:
+            return self.accounts.out_bytes + self.accounts.shared_bytes
+        has_chunks = pool in (PoolNumber.CHUNKS, PoolNumber.JSON_CHUNKS)
+        return self.accounts.pools.used(pool) if has_chunks else 0
 
     def _continued(self, holder: AccountHolder, sizes: dict[int, int]) -> _Stall:
         moved = moved_bytes(holder.connection or holder)

@@ -82,6 +82,7 @@ cdef class NativeSocket:
     cdef void count_passed(self, Frame frame) noexcept
     cdef bint is_ahead(self) except -1
     cdef InputWait begin_frame(self, int64_t size) except *
+    cdef bint needs_pool(self, int64_t size) noexcept
     cdef InputWait reserve(self, UploadPhase phase, int64_t size) except *
     cdef void end_upload(self) noexcept
     cdef int time_wait(self, InputWait wait) except -1

@@ -22,7 +22,7 @@ Invariants:
   4. libzmq's output is not read while the client doesn't read. Responses then wait in libzmq, where
      `native_connections` limits them.
   5. While a message waits for memory, so does all that the client has sent after it. So all input
-     counts as having waited as long (`delay`), until the connection has been read empty.
+     counts as having waited as long, until the connection has been read empty.
 
 This module does no I/O itself. `connector` creates the transports.
 """
@@ -196,7 +196,7 @@ cdef class NativeSocket:
                 return FOR_GATEWAY
             if self.missing_bytes and not self.is_after_heartbeat:  # invariant 3
                 size = self.joined_bytes + self.missing_bytes + PIECE_HEADERS_BYTES
-                wait = self.reserve(PIECES_ARRIVING, size)
+                wait = self.reserve(PIECES_ARRIVING, size) if self.needs_pool(size) else NOT_WAITING
                 if wait != NOT_WAITING:
                     return wait
             frame = self.input.check(p + self.unread_at, n - self.unread_at)
@@ -253,12 +253,18 @@ cdef class NativeSocket:
         cdef MemoryAccounts accounts = self.table.accounts
         if self.begun_bytes or (self.upload.is_awaited and size <= self.upload.size):
             return NOT_WAITING
-        if size > accounts.limits.small:
+        if self.needs_pool(size):
             return self.reserve(FRAME_ARRIVING, size)
         if size > SHORT_READ_BYTES and accounts.is_crowded():
             return FOR_MEMORY
         self.begun_bytes = size  # all of it is charged now, so that it can be finished
         return NOT_WAITING
+
+    cdef bint needs_pool(self, int64_t size) noexcept:
+        """Keep-alives can't pass a waiting message, so it uses the general memory while it may."""
+        if size <= self.table.accounts.limits.small:
+            return False
+        return self.upload_phase != NO_UPLOAD or self.table.accounts.needs_pool(size)
 
     cdef InputWait reserve(self, UploadPhase phase, int64_t size) except *:
         """Reserves the memory for a large message, in one queue with those of the other ports."""

@@ -252,7 +252,7 @@ cdef class LongReads:
         self.writers = writers
         self.stream_bytes = stream_bytes
         # A step ends after a whole key, whose value may be as large as a request.
-        self.chunk_bytes_max = min(STEP_BYTES + stream_bytes, writers.accounts.budget.chunks // 2)
+        self.chunk_bytes_max = min(STEP_BYTES + stream_bytes, writers.accounts.budget.chunks // 3)
         self.message_bytes_max = message_bytes_max
         self.whole_bytes_max = min(message_bytes_max, writers.accounts.budget.native_response)
 

@@ -7,7 +7,10 @@ from kvnode.server.gateway.memory.pools import PoolNumber
 def fill_pool(accounts: MemoryAccounts, pool: PoolNumber, free: int = 0) -> AccountHolder:
     """Returns a client that holds all but `free` bytes of the pool, until it is closed."""
     holder = AccountHolder(accounts, None)
-    size = getattr(accounts.budget, pool.name.lower()) - free
-    for _ in range(2):  # more than half would be an oversized message
-        holder.take(pool, size // 2)
+    for number, capacity in accounts.pools.capacities().items():
+        if number in (pool, pool + PoolNumber.MEDIUM):
+            for _ in range(2):  # more than half would be an oversized message
+                holder.take(number, (capacity - free) // 2)
+    if pool == PoolNumber.REQUESTS:  # native uploads use the general memory first
+        holder.add(accounts.budget.general // 4)
     return holder

@@ -13,7 +13,8 @@ from kvnode.server.gateway.memory.pools import PoolNumber
 
 BUDGET = GatewayBudget()
 POOL = PoolNumber.REQUESTS
-HALF = BUDGET.requests // 2
+HALF = BUDGET.requests // 4  # of the pool for the larger requests
+LEAST = BUDGET.requests // 32  # that is not medium
 
 
 class Messages:
@@ -44,17 +45,23 @@ def test_the_sum_fits_the_limit(total: int) -> None:
     assert total - len(terms) < sum(terms) <= total
 
 
-def test_a_small_message_waits_behind_a_larger_one() -> None:
+def test_a_smaller_message_waits_behind_a_larger_one() -> None:
     messages = Messages()
-    messages.reserve(HALF, HALF - MIB, HALF, MIB)
+    messages.reserve(HALF, HALF - LEAST, HALF, LEAST)
     assert messages.granted() == [0, 1]
     messages.release(0)
     assert messages.resumed == [2, 3]
 
 
+def test_medium_messages_wait_only_for_each_other() -> None:
+    messages = Messages()
+    messages.reserve(HALF, HALF, LEAST, *[LEAST - 1] * 17)
+    assert messages.granted() == [0, 1, *range(3, 19)]
+
+
 def test_a_message_that_leaves_the_queue_makes_way() -> None:
     messages = Messages()
-    messages.reserve(HALF, HALF - MIB, HALF, MIB)
+    messages.reserve(HALF, HALF - LEAST, HALF, LEAST)
     messages.release(2)
     assert messages.resumed == [3]
 
@@ -71,7 +78,7 @@ def test_freed_memory_asks_for_a_turn_only_if_the_next_message_fits() -> None:
     messages = Messages()
     turns = []
     messages.accounts.pools.request_turn = partial(turns.append, None)
-    messages.reserve(HALF, HALF - MIB, MIB, HALF)
+    messages.reserve(HALF, HALF - LEAST, LEAST, HALF)
     messages.release(2)
     assert not turns
     messages.release(1)
@@ -83,10 +90,10 @@ def test_random_messages_are_all_served_in_order(seed: int) -> None:
     rng = random.Random(seed)
     messages = Messages()
     for _ in range(300):
-        messages.reserve(rng.randint(1, rng.choice([MIB, HALF])))
+        messages.reserve(rng.randint(LEAST, rng.choice([2 * LEAST, HALF])))
         if rng.random() < 0.6:
             messages.release(rng.choice(messages.granted()))
-        assert messages.accounts.pools.used(POOL) <= BUDGET.requests
+        assert messages.accounts.pools.used(POOL) <= 2 * HALF
     while granted := messages.granted():
         messages.release(rng.choice(granted))
     assert messages.resumed and messages.resumed == sorted(messages.resumed)
@@ -96,7 +103,7 @@ def test_random_messages_are_all_served_in_order(seed: int) -> None:
 def test_many_connections_borrow_half_of_each_pool() -> None:
     messages = Messages()
     loan = ConnectionLoan(messages.accounts)
-    messages.reserve(HALF, MIB)
+    messages.reserve(HALF, LEAST)
     connections = AccountHolder(messages.accounts, None, BUDGET.general_connections)
     assert not loan.update()
     messages.release(0)

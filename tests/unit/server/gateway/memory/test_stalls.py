@@ -79,6 +79,17 @@ def test_the_gateways_own_delay_does_not_count(gateway: Gateway) -> None:
 
 
 def test_the_largest_go_first(gateway: Gateway) -> None:
-    readers = [gateway.reader(size) for size in (SIZE, SIZE // 2, SIZE // 100)]
+    readers = [gateway.reader(size) for size in (3 * SIZE, 2 * SIZE, SIZE)]
     gateway.run(11)
     assert [reader.evict.called for reader in readers] == [True, True, False]
+
+
+@pytest.mark.parametrize(("streams", "are_dropped"), [(60, False), (70, True)])
+def test_paused_streams_may_hold_a_quarter_of_the_chunks(streams: int, are_dropped: bool) -> None:
+    gateway = Gateway()
+    size = BUDGET.chunks * 2 // 3 // 256
+    readers = [gateway.reader(size, PoolNumber.CHUNKS) for _ in range(streams)]
+    others = fill_pool(gateway.accounts, PoolNumber.CHUNKS, free=streams * size)
+    assert not others.reserve(PoolNumber.CHUNKS, size, None).is_granted
+    gateway.run(100)
+    assert {reader.evict.called for reader in readers} == {are_dropped}

@@ -120,7 +120,7 @@ def test_a_burst_of_writes_with_large_responses_takes_turns() -> None:
     txn = pb.TxnRequest(success=[put, {"request_range": {"key": b"k0"}}])
     streams = [reader.start("KV/Txn", txn)[0] for _ in range(55)]
     reader.member.run()
-    assert MIB < reader.accounts.pools.used_bytes < 2 * MIB
+    assert 0 < reader.accounts.pools.used_bytes < 2 * MIB
     assert [reader.read(stream).status for stream in streams] == [0] * 55
 
 

@@ -187,6 +187,14 @@ def test_input_is_delayed_until_it_has_been_handled(port: Port, place: str) -> N
     port.client.carry_until(lambda: port.native.on_socket() or not sockets.has_delayed_input())
 
 
+def test_a_large_frame_needs_no_pool_while_the_general_memory_is_free(
+    port: Port, hog: AccountHolder
+) -> None:
+    hog.add(-port.accounts.in_bytes)
+    port.send(port.log_in(), LARGE[:100])
+    assert not port.native.sockets.waiting and port.accounts.in_bytes >= MIB
+
+
 def test_a_large_frame_keeps_its_memory_until_it_has_been_handled(
     port: Port, hog: AccountHolder
 ) -> None:
@@ -202,9 +210,9 @@ def test_a_large_frame_keeps_its_memory_until_it_has_been_handled(
     sock.sendall(message[100:])
     port.client.wait_for_router()
     port.native.messages.drain(monotonic_us(), False)
-    assert pools.used(PoolNumber.REQUESTS) == len(message)
+    assert pools.used_bytes == len(message)
     port.native.on_socket()
-    assert pools.used(PoolNumber.REQUESTS) == 0
+    assert pools.used_bytes == 0
 
 
 @pytest.mark.usefixtures("hog")

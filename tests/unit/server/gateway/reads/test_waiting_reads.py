@@ -1,5 +1,7 @@
 """Large reads of many clients wait for memory, and small requests pass them."""
 
+from contextlib import closing
+
 import pytest
 
 from kvnode.base.limits import MIB
@@ -11,7 +13,7 @@ from tests.support.clients.h2_client import Pair, message
 from tests.unit.server.gateway.memory.full_pool import fill_pool
 from tests.unit.server.gateway.one_member import Call, OneMember
 
-ALL_BYTES = 3 * MIB
+ALL_BYTES = 24 * MIB
 READS = {
     "one key": ("KV/Range", Range(b"k0")),
     "one slice": ("KV/Range", Range(b"k0", b"k1")),
@@ -25,7 +27,7 @@ READS = {
 
 @pytest.fixture
 def member() -> OneMember:
-    member = OneMember(accounts=MemoryAccounts(GatewayBudget(ALL_BYTES * 8 // 5)))
+    member = OneMember(accounts=MemoryAccounts(GatewayBudget(ALL_BYTES)))
     for number in range(4):
         member.call("KV/Put", Put(b"k%d" % number, bytes(150_000)).encode())
     return member
@@ -52,7 +54,7 @@ def tick_until_done(member: OneMember, calls: list[Call]) -> None:
 @pytest.mark.parametrize("read", READS)
 def test_a_burst_of_reads_waits(member: OneMember, read: str) -> None:
     calls = start_unread(member, read, 30)
-    assert member.sinks.accounts.charged_bytes < ALL_BYTES // 2
+    assert member.sinks.accounts.charged_bytes < ALL_BYTES // 4
     assert member.call("KV/Range", Range(b"small").encode()).status == 0
     for call in calls:
         call.made.resume()
@@ -73,6 +75,20 @@ def test_small_requests_overtake_their_clients_waiting_read(member: OneMember, r
         pair.run()
         answers.append(pair.answers[stream])
     assert [answer.over for answer in answers] == [False, True, True]
+
+
+def test_unread_json_streams_delay_no_grpc_list(member: OneMember) -> None:
+    with closing(fill_pool(member.sinks.accounts, PoolNumber.JSON_CHUNKS)):
+        json_stream = member.start("KV/RangeStream", Range(b"k0").encode())
+        pair = Pair(member.http2)
+        stream = pair.open("/etcdserverpb.KV/Range")
+        pair.send(stream, message(Range(b"k0").encode()), end=True)
+        for _ in range(10):
+            pair.run()
+            member.run()
+        assert pair.answers[stream].status == 0 and json_stream.status is None
+    member.run()
+    assert json_stream.status == 0
 
 
 def test_a_read_after_many_cancelled_ones_needs_no_other_event(member: OneMember) -> None:

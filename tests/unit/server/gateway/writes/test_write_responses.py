@@ -15,8 +15,8 @@ from tests.support.clients.h2_client import Pair, message
 from tests.unit.server.gateway.memory.full_pool import fill_pool
 from tests.unit.server.gateway.one_member import OneMember
 
-BUDGET = GatewayBudget(total=64 * MIB, client=16 * MIB)
-POOL_BYTES = BUDGET.responses
+BUDGET = GatewayBudget(total=128 * MIB, client=16 * MIB)
+POOL_BYTES = BUDGET.responses // 2
 VALUE = bytes(250 * KIB)
 KEYS = [b"v%d" % n for n in range(4)]
 MARK = Put(b"mark", b"1")
@@ -59,12 +59,12 @@ def count_proposed(member: OneMember) -> int:
 
 
 @pytest.mark.parametrize("name", LARGE)
-def test_the_open_writes_return_at_most_one_pool(member: OneMember, name: str) -> None:
+def test_the_open_writes_return_at_most_their_part_of_the_sum(member: OneMember, name: str) -> None:
     write, values = LARGE[name]
-    calls = [start(member, write) for _ in range(40)]
+    calls = [start(member, write) for _ in range(60)]
     count_proposed(member)
     answered = sum(call.status is not None for call in calls)
-    assert POOL_BYTES // 2 < COPIES * answered * values * len(VALUE) <= POOL_BYTES
+    assert POOL_BYTES // 2 < COPIES * answered * values * len(VALUE) <= BUDGET.responses
     member.run()
     assert {call.status for call in calls} == {0}
 
@@ -94,7 +94,7 @@ def test_clients_that_never_read_delay_only_large_responses(member: OneMember) -
         client.send(client.open("/etcdserverpb.KV/Txn"), message(write.encode()), end=True)
         client.run()
     member.run()
-    call = start(member, LARGE["one key"][0])
+    call = start(member, write)
     member.run()
     assert POOL_BYTES // 2 < member.sinks.accounts.charged_bytes <= POOL_BYTES + 100 * KIB
     assert member.call("KV/Txn", SWAP.encode()).status == 0
@@ -107,10 +107,10 @@ def test_clients_that_never_read_delay_only_large_responses(member: OneMember) -
 
 
 def test_a_smaller_response_never_passes_a_larger_one(member: OneMember) -> None:
-    with closing(fill_pool(member.sinks.accounts, PoolNumber.RESPONSES, free=3 * len(VALUE))):
+    with closing(fill_pool(member.sinks.accounts, PoolNumber.RESPONSES, free=7 * len(VALUE))):
         larger = start(member, LARGE["a range"][0])
         member.run()
-        smaller = start(member, LARGE["one key"][0])
+        smaller = start(member, Txn(success=(MARK, Range(b"v0", b"v3"))))
         member.run()
         assert larger.status is smaller.status is None
     member.run()
