@@ -1,4 +1,6 @@
+from collections.abc import Callable
+
 from kvnode.server.gateway.memory.accounts import AccountHolder
 
 class RequestWindows:
-    def __init__(self, holder: AccountHolder) -> None: ...
+    def __init__(self, holder: AccountHolder, request_write: Callable[[], object]) -> None: ...
