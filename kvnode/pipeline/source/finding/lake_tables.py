@@ -6,9 +6,11 @@ kvnode does not read it.
 
 import glob
 import os
+import re
 from pathlib import Path
 
 _LOGS = {"_delta_log": "Delta Lake", ".hoodie": "Hudi"}
+_ICEBERG_VERSION = re.compile(r"v?[0-9]")  # v1.metadata.json, or 00001-UUID.metadata.json
 
 
 def explain_table(*folders: str | Path) -> str:
@@ -25,5 +27,5 @@ def _kind_of(folder: str | Path) -> str:
         if os.path.isdir(os.path.join(folder, log)):
             return kind
     metadata = os.path.join(folder, "metadata")
-    is_iceberg = os.path.isdir(metadata) and glob.glob("*.metadata.json*", root_dir=metadata)
-    return "Iceberg" if is_iceberg else ""
+    names = glob.glob("*.metadata.json*", root_dir=metadata) if os.path.isdir(metadata) else []
+    return "Iceberg" if any(map(_ICEBERG_VERSION.match, names)) else ""
