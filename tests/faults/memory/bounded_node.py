@@ -23,7 +23,7 @@ def bounded(
     It may disconnect as many clients as are `frozen`.
     """
     flags = ("--gateways=1", f"--max-all-clients-bytes={limit}", f"--quota-backend-bytes={8 << 30}")
-    node = Node(folder / "data", *flags)
+    node = Node(folder / "data", *flags, env={"KVNODE_TEST_CHECK_SUM": "1"})
     log = Log(node)
     with node, ThreadPoolExecutor(1) as thread:
         crowd.store(node, stored)

@@ -1,7 +1,7 @@
 """Every large request gets its turn, and the gateway keeps its limit. `-rP` prints the figures.
 
 KVNODE_SEED changes the crowds of `test_search`. In each turn, the gateway also checks that its
-charged memory is within its sum (support/checkers/wakeups).
+charged memory is within its sum.
 """
 
 import asyncio

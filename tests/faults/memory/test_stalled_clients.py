@@ -106,10 +106,10 @@ def test_small_calls_pass_a_waiting_upload(blocked: tuple[Node, ExitStack]) -> N
         assert upload.result()
 
 
-def write_of(wait: str, key: bytes) -> Request:
+def write_of(wait: str, key: bytes, size: int = 400_000) -> Request:
     """Returns a write that must wait for the memory of its request, or of its response."""
     if wait == "request":
-        return Request(Kind.PUT, pb.PutRequest(key=key, value=bytes(400_000)))
+        return Request(Kind.PUT, pb.PutRequest(key=key, value=bytes(size)))
     operations = [{"request_put": {"key": key}}, LARGE_RESPONSE.message.success[1]]
     return Request(Kind.TXN, pb.TxnRequest(success=operations), LARGE_RESPONSE.keys)
 
@@ -135,17 +135,18 @@ def test_no_write_runs_after_its_caller_may_have_left(
         half_closed.shutdown(socket.SHUT_WR)
         earlier = stalled.encode("json", write_of(wait, b"earlier"))
         send("pipelined", "json", earlier).shutdown(socket.SHUT_WR)
+        client = stack.enter_context(Client(node.endpoint, timeout=60))
         if wait == "request":  # native uploads wait only once the general memory is a quarter full
             for _ in range(16):
-                stack.enter_context(stalled.freeze(node, "native", LARGE_REQUEST))
-            time.sleep(1)
+                slow_clients.enter_context(stalled.freeze(node, "native", LARGE_REQUEST))
+            for _ in range(200):  # each takes a turn, in which those uploads are read
+                client.put("other", "")
         binding = stack.enter_context(closing(Binding(node.endpoint)))
         binding.hello()
-        kind, message, _ = write_of(wait, b"native")
+        kind, message, _ = write_of(wait, b"native", 1_500_000)  # larger than those
         small = pb.PutRequest(key=b"behind native").SerializeToString()
         binding.request((1, kind, 0, message.SerializeToString()))
         binding.request((2, Kind.PUT, 0, small))
-        client = stack.enter_context(Client(node.endpoint, timeout=60))
         keys = ["closed", "websocket", "half closed", "pipelined", "native", "behind native"]
         for _ in range(CAP_SECONDS + 3):
             time.sleep(1)

@@ -2,7 +2,7 @@
 
 A timer or another client's request usually hides a lost wake-up, so no test of the responses would
 notice it. The rule is checked instead: between two callbacks of the event loop, a gateway with
-runnable work has a turn scheduled. At the same moments, its charged memory is within its sum.
+runnable work has a turn scheduled.
 """
 
 from collections.abc import Callable
@@ -45,7 +45,7 @@ def unscheduled_work(gateway: Gateway) -> list[str]:
 
 
 def check_gateways(report: Callable[[str], None]) -> None:
-    """Makes the gateways that this process forks check both after each turn, and regularly."""
+    """Makes the gateways that this process forks check the rule after each turn, and regularly."""
     run = GatewayProcess.run
 
     def check(process: GatewayProcess) -> None:
@@ -54,8 +54,6 @@ def check_gateways(report: Callable[[str], None]) -> None:
         state += " (it is exiting after an error)" if shutdown.exit_status else ""
         for name in unscheduled_work(process.gateway):
             report(f"a gateway sleeps although it has {name}{state}")
-        if process.gateway.paths.accounts.excess_bytes:
-            report("a gateway has charged more memory than the sum of its budget")
 
     def checked(turn: Callable[[GatewayProcess], None]) -> Callable[[GatewayProcess], None]:
         def checked_turn(process: GatewayProcess) -> None:

@@ -9,6 +9,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_ARCHIVE_HOUR_MS | the period whose files the archiver merges |
 | KVNODE_TEST_BLOCK_ENTRIES | how many index entries share one key count, even in a small index |
 | KVNODE_TEST_BUSY_FILE=PATH | the applier computes within one turn while this file exists |
+| KVNODE_TEST_CHECK_SUM=1 | after each turn, a gateway checks that its charges fit its budget |
 | KVNODE_TEST_CONNECTION_BUG=TEXT | HTTP/1.1 input or a login name with TEXT in it raises |
 | KVNODE_TEST_DEFERRALS_MAX | how often a gateway leaves a connection to a slow one |
 | KVNODE_TEST_EXPORT_BYTES_PER_SECOND | the rate below which a snapshot's client gets a spool |
@@ -94,6 +95,22 @@ def busy_file(path: str) -> None:
         return loop
 
     applier.Loop = busy_loop  # type: ignore[attr-defined,assignment]
+
+
+def check_sum(_: str) -> None:
+    from kvnode.server.gateway.gateway import GatewayProcess
+
+    def checked(turn: Callable[[GatewayProcess], None]) -> Callable[[GatewayProcess], None]:
+        def run(process: GatewayProcess) -> None:
+            turn(process)
+            if process.gateway.paths.accounts.excess_bytes:
+                path = os.environ[invariants.FILE_VARIABLE]
+                invariants.record(path, "a gateway has charged more than the sum of its budget")
+
+        return run
+
+    for name in "_turn", "_pump":
+        setattr(GatewayProcess, name, checked(getattr(GatewayProcess, name)))
 
 
 def connection_bug(text: str) -> None:
@@ -273,6 +290,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
         apply_bug,
         archive_hour_ms,
         block_entries,
+        check_sum,
         connection_bug,
         deferrals_max,
         early_cut,
