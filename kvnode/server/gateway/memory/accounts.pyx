@@ -93,11 +93,6 @@ cdef int count_source(dict connections, AccountHolder holder, int sign) except -
     return 0
 
 
-cdef inline int response_pool(Pools pools, const RequestHandle *ref) noexcept:
-    """Returns the pool of a write's reservation. Worst cases never delay medium responses."""
-    return RESPONSES if ref.reserved_in == WORST_CASE else pools.pool_for(RESPONSES, ref.reserved)
-
-
 cdef class MemoryAccounts:
     """The accounts of a gateway. `budget` is its GatewayBudget (config/memory_plan)."""
 
@@ -204,7 +199,7 @@ cdef class MemoryAccounts:
 
     cdef int64_t used_bytes(self) noexcept:
         # The node's own account has the reservations for worst cases, which are rarely used.
-        cdef int64_t unused = self.table[NODE_ACCOUNT].holdings.granted
+        cdef int64_t unused = self.table[NODE_ACCOUNT].expected
         return self.general_bytes() + self.pools.used_bytes - unused
 
     @property
@@ -565,11 +560,13 @@ cdef class MemoryAccounts:
     cdef bint has_spare_for(self, Account *account, uint64_t size) noexcept:
         """Whether a write can reserve this much for its response without delaying anybody."""
         size = with_copies(account, min(size, <uint64_t> self.limits.total))
-        # Without a leader they stay open for seconds, and reads must still find room.
-        cdef int64_t worst_cases = self.table[NODE_ACCOUNT].holdings.claimed[<int> RESPONSES]
-        if 4 * (worst_cases + <int64_t> size) > 3 * self.pools.table[<int> RESPONSES].capacity:
+        if 4 * (self.general_bytes() + <int64_t> size) > self.room:
             return False
-        return self.pools.has_spare(RESPONSES, size) and self.may_claim(account, RESPONSES)
+        # If its response does turn out large, it must not pass others that wait for their pool.
+        for pool in (<int> RESPONSES, <int> RESPONSES + <int> MEDIUM):
+            if not self.pools.has_spare(pool, self.limits.small):
+                return False
+        return self.may_claim(account, RESPONSES)
 
     cdef void start_write(self, RequestHandle *ref, ResponseMemory memory, uint32_t size) noexcept:
         """Counts a write, and `size` bytes for its response. `end_write` must follow.
@@ -587,7 +584,7 @@ cdef class MemoryAccounts:
     cdef void count_write(self, const RequestHandle *ref, int sign) noexcept:
         """Adds (1) or removes (-1) an open write.
 
-        `write_bytes` has the open writes and their small responses, less all pooled requests.
+        `write_bytes` has the open writes and their small or worst responses, less pooled requests.
         """
         cdef Account *account = self.of(ref)
         cdef int64_t reserved = sign * <int64_t> ref.reserved
@@ -597,15 +594,15 @@ cdef class MemoryAccounts:
         if ref.reserved_in == NO_VALUES:
             return
         account.value_writes += sign
-        if ref.reserved_in == SMALL_RESPONSE:
+        if ref.reserved_in != LARGE_RESPONSE:
+            # A worst case is not the client's, or a few compare-and-swaps would use up its limit.
+            if ref.reserved_in == WORST_CASE:
+                account = self.table[NODE_ACCOUNT]
             account.expected += reserved
             self.write_bytes += reserved
             return
-        # A worst case is not the client's, or a few compare-and-swaps would use up its share.
-        cdef Holdings *owner = holdings_of(
-            self.table[NODE_ACCOUNT] if ref.reserved_in == WORST_CASE else account
-        )
-        cdef int pool = response_pool(self.pools, ref)
+        cdef Holdings *owner = holdings_of(account)
+        cdef int pool = self.pools.pool_for(RESPONSES, ref.reserved)
         owner.claimed[pool] += reserved
         owner.granted += reserved
         self.pools.add(pool, reserved)
@@ -625,19 +622,20 @@ cdef class MemoryAccounts:
         """
         cdef Account *account = self.of(ref)
         cdef int64_t needed = with_copies(account, size)
-        cdef int pool = response_pool(self.pools, ref)
+        cdef int pool = self.pools.pool_for(RESPONSES, ref.reserved)
         cdef bint is_foreseen = needed <= ref.reserved + self.limits.small
-        if is_foreseen and ref.reserved_in in (LARGE_RESPONSE, WORST_CASE):
+        if is_foreseen and ref.reserved_in == LARGE_RESPONSE:
             self.pools.take(reservation, holdings_of(account), pool, min(needed, ref.reserved))
             return True
-        if is_foreseen:
+        if is_foreseen and ref.reserved_in != WORST_CASE:
             return True
         for pool in (self.pools.pool_for(RESPONSES, needed), <int> RESPONSES + <int> OVERSIZED):
             if fits(&self.pools.table[pool], needed):
                 self.pools.take(reservation, holdings_of(account), pool, needed)
                 return True
         is_within_limit = account.out_bytes + size <= self.limits.client
-        return is_within_limit and 4 * (self.general_bytes() + needed) <= 3 * self.room
+        is_within_limit &= 4 * (self.general_bytes() + needed) <= 3 * self.room
+        return is_foreseen or is_within_limit
 
 
 cdef class AccountHolder:

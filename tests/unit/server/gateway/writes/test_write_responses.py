@@ -17,6 +17,7 @@ from tests.unit.server.gateway.one_member import OneMember
 
 BUDGET = GatewayBudget(total=128 * MIB, client=16 * MIB)
 POOL_BYTES = BUDGET.responses // 2
+RESERVED_BYTES_MAX = POOL_BYTES + BUDGET.general // 4  # with the worst cases
 VALUE = bytes(250 * KIB)
 KEYS = [b"v%d" % n for n in range(4)]
 MARK = Put(b"mark", b"1")
@@ -64,7 +65,7 @@ def test_the_open_writes_return_at_most_their_part_of_the_sum(member: OneMember,
     calls = [start(member, write) for _ in range(60)]
     count_proposed(member)
     answered = sum(call.status is not None for call in calls)
-    assert POOL_BYTES // 2 < COPIES * answered * values * len(VALUE) <= BUDGET.responses
+    assert POOL_BYTES // 2 < COPIES * answered * values * len(VALUE) <= RESERVED_BYTES_MAX
     member.run()
     assert {call.status for call in calls} == {0}
 
