@@ -18,7 +18,7 @@ cdef enum ResponseMemory:
     NO_VALUES  # the write returns none
     SMALL_RESPONSE  # in the general memory
     LARGE_RESPONSE  # in a pool, by its estimate
-    WORST_CASE  # in a pool, without an estimate
+    WORST_CASE  # in the general memory, without an estimate
 
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
